@@ -1,11 +1,11 @@
 """Tools for testing. Two packages test the code of users, and the others test engine itself.
 
-For users, who import `TemporaryStore` from here and reach the rest through commands:
+For the code of users, who import `TemporaryStore` from here and run the other tools as commands:
 
 * `kill_tests`: a real store with faults, and kill tests of a program, a class and a job.
 * `crash`: kills and power losses after each change that any program makes to its files.
 
-The module `fault_report` has the result that all of their commands print.
+The module `fault_report` defines the report that these commands print.
 
 For engine itself:
 

@@ -1,9 +1,11 @@
-"""Checks the histories of finished key sets while clients use other sets.
+"""Background check of the histories of a chaos run, one small set of keys at a time.
+
+Clients use a key set for a few hundred operations, then retire it and move on to a new one.
 
 Memory stays bounded however long a run lasts: a key set is checked, written to the history file,
-and deleted from the store and from memory. A full history file is renamed and replaces the previous
-old one, which had no violation, because the run would have ended. Sets that could not be checked go
-to a separate file, for a search with more time and memory.
+and deleted from the store and from memory. A full history file is renamed to `history.old.jsonl`.
+The file that this overwrites held no violation, or the run would have ended. Sets that could not be
+checked go to a separate file, for a search with more time and memory.
 """
 
 from __future__ import annotations
@@ -31,24 +33,25 @@ from engine.verify.store_model import StoreModel
 
 HISTORY, UNDECIDED_HISTORY = "history.jsonl", "undecided.jsonl"
 UNDECIDED_MAX = 100
-"""Number of undecided sets whose histories are kept."""
+"""Maximum number of key sets whose history is saved because its check reached the search limit."""
 FILE_BYTES = 1 << 28
 READ_SECONDS = 2.0
 POLL_SECONDS = 0.05
 RECENT_SETS_MAX = 32
-"""Number of checked sets whose tokens the watch checkers remember, to detect late or repeated
-events."""
+"""Number of already checked key sets whose written values the watch checkers still remember, to
+detect late or repeated events."""
 
 
 class Checker(StoreThread):
-    """A thread that checks retired key sets until `finish`."""
+    """Thread that checks the history of each key set once the clients have stopped using the
+    set."""
 
     def __init__(
         self, shared: SharedState, folder: Path, servers: Sequence[str], via: Mapping[str, str]
     ) -> None:
         self.path = folder / HISTORY
         self.checked_sets = self.checked_operations = 0
-        """Numbers of checked sets and operations."""
+        """Numbers of key sets and of operations that have been checked so far."""
         self._recent_sets: deque[KeySet] = deque()
         self._read_started_at = 0.0
         """Start time of the pending read from the store; 0 if there is none."""
@@ -58,7 +61,7 @@ class Checker(StoreThread):
         super().__init__(shared, servers, via, READ_SECONDS)
 
     def finish(self, seconds: float, *, without_store: bool = False) -> bool:
-        """Check all sets that are retired by now.
+        """Check all key sets that the clients have finished with, and end the thread.
 
         Returns False if the store does not answer a read within `seconds`; the checks themselves
         have no limit. With `without_store` the final state is not read from the store, and only the
@@ -106,7 +109,8 @@ class Checker(StoreThread):
                     checker.forget_tokens(tokens)
 
     def _check(self, key_set: KeySet, final_values: Mapping[str, str] | None) -> None:
-        """Check one set. Raises WrongData or Undecided."""
+        """Check the history of one key set. Raises WrongData, or Undecided after saving the
+        history."""
         try:
             check_key_set(key_set, final_values)
         except Undecided:
@@ -149,7 +153,7 @@ class Checker(StoreThread):
 
 
 def check_key_set(key_set: KeySet, final_values: Mapping[str, str] | None) -> None:
-    """Check that a set's history is linearizable, and that each append to a text is there once.
+    """Check that the history of a key set is linearizable, and that no append was lost or repeated.
 
     `final_values` has the values at the end, or is None if they could not be read. Raises
     WrongData, or Undecided if the search reached its limit.

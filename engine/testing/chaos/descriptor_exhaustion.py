@@ -20,17 +20,18 @@ from engine.testing.chaos.process_cluster import Process
 from engine.waiting import Deadline
 
 FREE_DESCRIPTORS_MIN = 64
-"""Number of descriptors that the server has left for files and connections when this begins."""
+"""Minimum number of descriptors that the server still has free just after its limit is lowered."""
 EXTRA_CONNECTIONS = 32
-"""Number of connection attempts beyond those that fit."""
+"""Number of connections that are attempted beyond those that fit into the server's limit."""
 RESERVED_DESCRIPTORS = 128
-"""Number of descriptors that this process keeps for everything else."""
+"""Number of descriptors that the testing process keeps free for its other files and sockets."""
 OPEN_SECONDS = 1.0
 POLL_SECONDS = 0.01
 
 
 class DescriptorExhaustion:
-    """Connections to a Unix socket of a child process that never send anything."""
+    """Idle connections to the Unix socket of a server, which use up the server's file
+    descriptors."""
 
     def __init__(self, process: Process, path: str) -> None:
         if not IS_LINUX:
@@ -97,6 +98,7 @@ def open_descriptors(pid: int) -> int:
 
 
 def _connections_possible(count: int) -> int:
-    """Return the number of these connections that fit below the limit of this process."""
+    """Return `count`, reduced if this process has too few free descriptors for that many
+    connections."""
     free = raise_descriptor_limit() - open_descriptors(os.getpid()) - RESERVED_DESCRIPTORS
     return max(0, min(count, free))

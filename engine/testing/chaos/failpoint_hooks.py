@@ -1,4 +1,7 @@
-"""Kills a process at a failpoint (`engine.testing.chaos.failpoints`): wrappers around its calls."""
+"""Wrappers around a server's calls that kill the process when it reaches an armed failpoint.
+
+`engine.testing.chaos.failpoints` lists the failpoints.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,7 @@ class FailpointCounter:
             self.kill_process(name)
 
     def count_hit(self, name: str) -> bool:
-        """Count a hit, and return whether it is one that kills."""
+        """Count one pass through a failpoint, and return whether the process must be killed now."""
         with self._lock:
             self._hits[name] += 1
             if self.control is not None:
@@ -78,13 +81,15 @@ class FailpointCounter:
         return wrapped
 
     def wrap_operation(self, function: Callable[..., Any], kind: str, operation: str) -> Any:
-        """Return an operation on a kind of file with its failpoints; unchanged without a kind."""
+        """Wrap a file operation in the failpoints "before KIND OPERATION" and "after KIND
+        OPERATION". If `kind` is empty, return the function unchanged."""
         if not kind:
             return function
         return self.wrap(function, f"before {kind} {operation}", f"after {kind} {operation}")
 
     def write(self, kind: str, data: Any, write: Callable[[Any], None]) -> None:
-        """Write to a kind of file with its failpoints; one is between the halves of the data."""
+        """Call `write` with the data, passing the failpoints before, during and after a write to
+        this kind of file. A kill at "during" leaves half of the data written."""
         if not kind:
             write(data)
             return
@@ -221,7 +226,8 @@ def _hook_files(counter: FailpointCounter) -> None:
 
 
 def _hook_log_sync(counter: FailpointCounter) -> None:
-    """Count the syncs of the log, which are requested from a native thread and reported by it."""
+    """Install the failpoints around the syncs of the log. A native thread does these syncs, so the
+    hooks are in the calls that submit a sync and that read its result."""
     from engine.kernels.fsync_thread import FsyncThread
     from engine.runtime import durable_environment
 

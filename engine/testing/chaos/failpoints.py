@@ -42,9 +42,8 @@ from engine.replica.snapshots import CloseSnapshot, WriteChunk
 from engine.replica.state_machine import StateMachine
 
 SERVER_LOOP = ("drained", "stepped", "written", "sent", "turned")
-"""The steps of `engine.sansio_server.Server.run_once`, in order; without a disk nothing is ever
-written.
-"""
+"""Failpoints after the steps of `engine.sansio_server.Server.run_once`, in order. A server without
+a disk never reaches "written"."""
 STATE_MACHINE = {
     StateMachine.apply.__name__: ("applying", "applied"),
     StateMachine.restore.__name__: ("loading", "loaded"),
@@ -76,7 +75,8 @@ FILE_OPERATIONS = {
 TEMPORARY_SUFFIXES = {".taking": "taking", ".receiving": "receiving", ".member": "member"}
 
 Hit = tuple[str, int]
-"""A failpoint, and the number of the hit that kills."""
+"""Name of a failpoint, and a number N: the process is killed when it reaches the failpoint for the
+Nth time."""
 CONTROL_BYTES = 1 << 14
 HEADER = struct.Struct("<II")
 
@@ -118,10 +118,11 @@ def file_kind(name: str) -> str:
 
 
 class FailpointControl(Closeable):
-    """A shared file that arms failpoints in a running process, and receives the one that killed it.
+    """Shared file through which a test arms failpoints in a running process, and learns at which
+    one the process died.
 
-    The test creates the file (`create`), the process opens it. Armed failpoints count hits from
-    then on, and replace those that were armed before.
+    The test creates the file (`create`), and the process opens it. Arming replaces the failpoints
+    that were armed before, and their hits are counted from that moment.
     """
 
     def __init__(self, path: str, *, create: bool = False) -> None:
@@ -135,8 +136,10 @@ class FailpointControl(Closeable):
         self._last_armed = 0
 
     def arm(self, points: Iterable[str] = ()) -> None:
-        """Kill the process at the first of these failpoints that it reaches; none: disarm.
-        ValueError."""
+        """Make the process kill itself at the first of these failpoints that it reaches.
+
+        An empty list disarms it. Raises ValueError for an unknown failpoint.
+        """
         texts = list(points)
         for text in texts:
             parse_point(text)
@@ -159,15 +162,16 @@ class FailpointControl(Closeable):
         return frozenset(map(parse_point, texts.split("\n"))) if texts else frozenset()
 
     def report(self, point: str, role: str) -> None:
-        """Record that the process is about to be killed there; `role` is its role in its group, or
-        ""."""
+        """Record that the process is about to be killed at this failpoint. `role` is its Raft role,
+        or ""."""
         body = f"{point}\n{role}".encode()
         start = CONTROL_BYTES + HEADER.size
         self._page[start : start + len(body)] = body
         HEADER.pack_into(self._page, CONTROL_BYTES, 1, len(body))
 
     def fired(self) -> tuple[str, str] | None:
-        """Return (failpoint, role) of the process's death since the last `arm`, or None."""
+        """Return the failpoint at which the process died and its Raft role at that time. Return
+        None if no failpoint has fired since the last `arm`."""
         is_set, size = HEADER.unpack_from(self._page, CONTROL_BYTES)
         start = CONTROL_BYTES + HEADER.size
         if not is_set:

@@ -23,12 +23,12 @@ from engine.errors import UsageError, unreadable_file
 from engine.record import Record
 
 PLAN_BYTES_MAX = 32 << 20
-"""Limit of a plan file; that of a whole day has about 5 MB."""
+"""Maximum size of a plan file. The plan of a run that lasts a whole day has about 5 MB."""
 VERSION = 1
 NO_FAULT = "quiet"
 NO_FAULT_PROBABILITY = 1 / 3
-"""Probability of a window without a fault after each fault, so that they are a quarter of all
-windows."""
+"""Probability that a fault is followed by a quiet period. This makes a quarter of all periods in a
+schedule quiet."""
 SECONDS_MIN = 0.1
 SECONDS_MAX = 600.0
 """Maximum duration of one fault: replicas that are cut off for longer show nothing new."""
@@ -38,15 +38,17 @@ GROUP_TARGETS = ("first", "other")
 
 
 class FaultKind(Record):
-    """A kind of fault and its possible targets; `partitions`: replicas cannot reach each other."""
+    """A kind of fault and its possible targets. `partitions` is True if it keeps some replicas from
+    reaching each other."""
 
     description: str
     targets: tuple[str, ...] = ()
     partitions: bool = False
     store_only: bool = False
-    """True if only replicas of the store support it."""
+    """True if the fault works only with `engine kv serve`, and not with other replicated
+    services."""
     sharded: bool = False
-    """True if it needs a sharded store."""
+    """True if the fault needs a sharded store."""
 
 
 FAULT_KINDS: dict[str, FaultKind] = {
@@ -127,7 +129,8 @@ LINUX_FAULTS = (
     *("power-loss", "kill-recovering", "descriptors", "slow-sync", "failing-sync"),
     *("full-disk", "full-disk-logs", "full-disk-restart"),
 )
-"""Kinds that preload a library into a replica, or change its limits while it runs."""
+"""Kinds of faults that need Linux, because they preload a library into a replica or change its
+limits while it runs."""
 
 
 class Fault(Record):
@@ -163,8 +166,8 @@ def check_kind(text: str, *, target_required: bool) -> str:
 
 
 def fault_kinds_for(verb: str, *, sharded: bool = False) -> list[str]:
-    """Return all kinds of faults for a group of `engine VERB serve` except `quiet`; those that need
-    a sharded store only with `sharded`."""
+    """Return the kinds of faults, other than `quiet`, that work on replicas of `engine VERB serve`.
+    Faults that need a sharded store are included only with `sharded`."""
     kinds = {name: kind for name, kind in FAULT_KINDS.items() if sharded or not kind.sharded}
     names = [name for name, kind in kinds.items() if verb == "kv" or not kind.store_only]
     return [name for name in names if name != NO_FAULT]
@@ -201,8 +204,8 @@ def schedule(seed: int, kinds: Sequence[str], max_seconds: float) -> Iterator[Fa
 
 
 class FaultPlan(Record):
-    """The faults of a run and its number of replicas; `seed` is for all choices outside of the
-    faults."""
+    """The faults and the number of replicas of a run, as saved for a replay. Each fault has its own
+    seed; `seed` is for the run's other random choices."""
 
     seed: int
     replicas: int

@@ -1,4 +1,5 @@
-"""Checks that a store with full disks answers reads, unless no member can."""
+"""Checks that a store still answers reads while its disks are full, except in the one case where
+Raft cannot make progress."""
 
 from __future__ import annotations
 
@@ -17,8 +18,11 @@ FIRST_READ_SECONDS = 1.0
 def read_unless_tied(
     store: Store, key: str, statuses: Callable[[], Mapping[str, Status]], timeout: float
 ) -> bool:
-    """Read a key. Return False if the store refuses that because of full disks, and `statuses`
-    confirm that the logs are tied. Raises the last EngineError after `timeout` seconds."""
+    """Read a key with retries, and return True once the store answers.
+
+    Return False if the store refuses because of full disks and `statuses` show that this is
+    unavoidable (`are_logs_tied`). Raises the last EngineError after `timeout` seconds.
+    """
     deadline, seconds = Deadline(timeout), FIRST_READ_SECONDS
     while True:
         try:
@@ -33,8 +37,12 @@ def read_unless_tied(
 
 
 def are_logs_tied(statuses: Collection[Status]) -> bool:
-    """Return whether exactly half of a group have full disks and lack the leader's last entry. No
-    majority can store it then, and none would elect a member without it."""
+    """Return whether exactly half of a group's members have full disks and lack the leader's last
+    entry.
+
+    The group is then stuck: no majority can store that entry, and no majority would elect a member
+    that lacks it.
+    """
     full = {status.member for status in statuses if status.full}
     for leader in statuses:
         if leader.role == "leader":

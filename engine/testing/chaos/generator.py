@@ -25,8 +25,8 @@ PREFIX = b"k/"
 
 
 class SetType(Record):
-    """A type of key set: the names in it, how often each operation is chosen, and the operation
-    limit."""
+    """A type of key set: the names of its keys, the weight of each operation, and the number of
+    operations after which a set is replaced."""
 
     names: tuple[str, ...]
     weights: dict[str, int]
@@ -48,7 +48,10 @@ OPERATION_KINDS = tuple(dict.fromkeys(kind for one in SET_TYPES.values() for kin
 
 
 class KeySet:
-    """A key set in use. `last_seen` has (value, revision, version) of each name as last read."""
+    """A few keys that clients use together for a limited number of operations, and their history.
+
+    `last_seen` maps the name of each key to its (value, revision, version) as last read.
+    """
 
     def __init__(self, name: str, set_type: str, shard_count: int = 1) -> None:
         self.name, self.set_type = name, set_type
@@ -65,7 +68,8 @@ class KeySet:
         self.acknowledged: list[str] = []
         self.unknown: list[str] = []
         self.refused: list[str] = []
-        """Tokens of writes by outcome."""
+        """Unique values (tokens) of the writes that were acknowledged, that have an unknown
+        outcome, and that were refused."""
 
     def key(self, name: str) -> bytes:
         return PREFIX + f"{{{self.name}}}{name}".encode()
@@ -83,10 +87,11 @@ class KeySet:
 
 
 class GeneratedOperation(Record):
-    """An operation: its history entry, its request, and the token that each name gets.
+    """A client operation: its kind and argument for the history, and the request that performs it.
 
-    An empty token means that the name is deleted. `to_result` converts the response of
-    `engine.kv.commands` into the result in the history.
+    `writes` maps the name of each written key to the unique token that is written, or to "" for a
+    deletion. `to_result` converts the response of `engine.kv.commands` into the result in the
+    history.
     """
 
     kind: str
@@ -101,8 +106,8 @@ class GeneratedOperation(Record):
 
 
 def with_raw_response(request: PreparedRequest) -> PreparedRequest:
-    """Return the request with the response as its result; the errors are the same as the
-    client's."""
+    """Return a copy of the request whose result is the store's undecoded response. It raises the
+    same errors as the original."""
 
     def decode(response: tuple[Any, ...], attempts: int) -> Any:
         request.decode(response, attempts)
@@ -167,7 +172,8 @@ def delete_whole_set(key_set: KeySet) -> PreparedRequest:
 def _write_two(
     key_set: KeySet, rng: random.Random, new_token: Callable[[], str]
 ) -> GeneratedOperation:
-    """Write two names if the first one still has the value that was last seen."""
+    """Return a transaction that writes two keys if the first still has the value that was last
+    seen."""
     first, other = rng.sample(key_set.names, 2)
     old = key_set.last_value(first)[0]
     writes = {first: new_token(), other: new_token()}

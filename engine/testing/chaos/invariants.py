@@ -17,7 +17,8 @@ from collections.abc import Collection, Mapping
 from engine.errors import EngineError, OutcomeUnknown
 
 UNMATCHED_MAX = 100_000
-"""Maximum number of events without a known write; beyond that the oldest are forgotten."""
+"""Maximum number of watch events that are kept until their write is acknowledged. Beyond that, the
+oldest are forgotten."""
 
 
 class Violation(EngineError):
@@ -32,13 +33,14 @@ class WrongData(Violation):
 
 
 class Undecided(EngineError):
-    """A part of the history could not be checked, or there was too little of it."""
+    """The run has no verdict: a part of the history could not be checked, or there were too few
+    operations or faults."""
 
     exit_code = OutcomeUnknown.exit_code
 
 
 def token_of(value: str) -> str:
-    """Return the token of the write that made this value."""
+    """Return the token, such as `<c3.17>`, at the end of a value. It identifies the last write."""
     return value[value.rfind("<") :]
 
 
@@ -69,10 +71,10 @@ def check_append_only(
 
 
 class WatchChecker:
-    """Checks the events of a watcher of all keys: every change once, in the order of revisions.
+    """Checks that a watcher of all keys receives every acknowledged change once, in revision order.
 
-    All acknowledged changes must be among them. Call `on_event` for each event, and
-    `on_acknowledged` in any order with it. Call `forget_tokens` when some tokens are finished.
+    Call `on_event` for each event and `on_acknowledged` for each acknowledged write; either may
+    come first. Call `forget_tokens` to free the memory for writes that cannot appear again.
     """
 
     def __init__(self, name: str = "a watcher") -> None:
@@ -179,9 +181,11 @@ class MinimumTraffic:
     """The traffic that a run needs to be meaningful, which grows with its duration."""
 
     OPERATIONS_PER_SECOND = 20
-    """Acknowledged operations under all faults: a tenth of the rate of an idle machine."""
+    """Minimum rate of acknowledged operations in a run with faults: a tenth of the rate on an idle
+    machine."""
     SECONDS_PER_FAULT_KIND = 4.0
-    """Period in which one more kind of fault must have been injected, until all were."""
+    """A run must inject one more kind of fault for each period of this length, until it has used
+    all kinds."""
 
     def __init__(self, seconds: float, fault_kind_count: int) -> None:
         self.seconds, self.fault_kind_count = seconds, fault_kind_count
@@ -193,7 +197,7 @@ class MinimumTraffic:
         injected: Mapping[str, int],
         partitioned_reads: int | None,
     ) -> list[str]:
-        """Return descriptions of everything that there was too little of.
+        """Return a description of each minimum of operations or faults that the run has missed.
 
         `operation_kinds` are all kinds of operations. `partitioned_reads` is the number of reads
         answered during partitions, or None if there was no partition.

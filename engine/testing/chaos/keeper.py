@@ -1,4 +1,4 @@
-"""Keeper: a process that starts programs for its owner, and cleans up when the owner has ended.
+"""Keeper: a helper process that starts programs for a test (its owner), and cleans up after it.
 
     with Keeper(["engine.kv.server.process"]) as keeper:
         process = keeper.run_module("engine_cmd.main", ["kv", "serve", …], stderr=log.fileno())
@@ -7,10 +7,10 @@
 The keeper is a new interpreter in a session of its own, so neither Ctrl-C nor a signal to the
 owner's process group reaches it, and the owner may have any threads. It imports modules once and
 then forks, which starts a replica in milliseconds. When the owner closes it or dies, it kills all
-its descendants and removes its two folders. If the keeper is killed, its children are killed too,
-and `close` removes the folders.
+its descendants and removes its two temporary folders, for data and for sockets. If the keeper is
+killed, its children are killed too, and `close` removes the folders.
 
-The channel has one JSON array in each packet; `keeper_process` is the other end::
+Owner and keeper (`keeper_process`) exchange one JSON array per packet over a socket pair::
 
     owner    [number, request, argument, …], with three descriptors for a start
     keeper   [number, result, error], first with the number 0 and its folders
@@ -43,11 +43,16 @@ POLL_SECONDS = 0.002
 
 
 class Keeper(Closeable):
-    """Owner's side of a keeper that imports `modules`, with further `variables`. Thread-safe.
+    """Handle of a helper process that starts programs, and kills them when its owner ends.
+    Thread-safe.
 
-    `folder` is a new folder in `parent`, by default in that for temporary files. `sockets` is
-    another one with a short path, which is the TMPDIR of modules. Raises UsageError if they cannot
-    be created; all methods raise ConnectionFailed if the keeper has died.
+    The helper imports `modules` in advance, and has `variables` added to its environment. It
+    creates two folders and removes them at the end. `folder` is for data; it is in `parent`, or by
+    default among the temporary files. `sockets` has a short path, and is the TMPDIR of the modules
+    that it runs.
+
+    Raises UsageError if the folders cannot be created. All methods raise ConnectionFailed if the
+    helper has died.
     """
 
     def __init__(self, modules: Sequence[str], parent: str = "", **variables: str) -> None:
@@ -70,7 +75,8 @@ class Keeper(Closeable):
         self._connect(launch)
 
     def _connect(self, launch: Callable[[int], int]) -> None:
-        """Start the keeper by `launch`, which takes its end of the channel and returns its ID."""
+        """Start the keeper process and wait for its first reply. `launch` is called with the
+        keeper's end of the socket pair, and returns the process ID."""
         self._lock, self._number = Lock(), 0
         self.folder = self.sockets = ""
         self._channel, theirs = socket.socketpair()
@@ -125,7 +131,8 @@ class Keeper(Closeable):
             return int(self.request(*request, descriptors=descriptors))
 
     def request(self, *request: Any, descriptors: Sequence[int] = ()) -> Any:
-        """Send a request of `keeper_process`, and return its result."""
+        """Call a method of `keeper_process.Children` in the keeper process, and return its
+        result."""
         with self._lock:
             self._number += 1
             packet = json.dumps([self._number, *request]).encode()
@@ -136,7 +143,8 @@ class Keeper(Closeable):
             return self._receive()
 
     def _receive(self) -> Any:
-        """Return the result of the last request, and skip those that Ctrl-C has interrupted."""
+        """Wait for the result of the last request. Replies to earlier requests, which Ctrl-C has
+        interrupted, are skipped."""
         with suppress(OSError):
             while not self._replies.has_ended:
                 for number, result, error in map(json.loads, self._replies.read()):
@@ -163,7 +171,8 @@ class Keeper(Closeable):
 def end_by_channel(
     process: subprocess.Popen[bytes] | KeptProcess, channel: socket.socket, timeout: float
 ) -> None:
-    """Close the channel that a process serves, and kill the process if it does not exit then."""
+    """Ask a process to exit by closing its control socket, and kill it if it still runs after
+    `timeout`."""
     with suppress(OSError):  # `close` is not enough: a forked process may have a copy
         channel.shutdown(socket.SHUT_RDWR)
     channel.close()
@@ -175,7 +184,8 @@ def end_by_channel(
 
 
 class KeptProcess:
-    """Child of a keeper, with the methods of `subprocess.Popen`."""
+    """Handle of a process that a `Keeper` has started, with the main methods of
+    `subprocess.Popen`."""
 
     def __init__(self, keeper: Keeper, pid: int, stdout: IO[bytes] | None = None) -> None:
         self._keeper, self.pid, self.stdout = keeper, pid, stdout

@@ -1,8 +1,9 @@
-"""The process of a keeper; `engine.testing.chaos.keeper` describes it and its messages.
+"""Main program of the keeper, the helper process that starts programs for a test and cleans up.
 
     python -m engine.testing.chaos.keeper_process OWNER_PID PARENT_FOLDER MODULE…
 
-The channel is its stdin. It has one thread and no other socket, so forking is safe.
+It reads requests from the socket that is its stdin; `engine.testing.chaos.keeper` describes them.
+It has one thread and no other socket, so forking is safe.
 """
 
 from __future__ import annotations
@@ -41,14 +42,16 @@ from engine.waiting import wait_until
 from engine.wire.addresses import SOCKET_NAME_MAX, private_address
 
 OWNER_CHECK_SECONDS = 0.2
-"""Interval of the checks for the owner, whose forked children may keep the channel open."""
+"""Interval at which the keeper checks that the process that started it is alive. Waiting for the
+socket to close is not enough, because forked children of that process may keep it open."""
 LONGEST_SOCKET = f"engine-{'0' * 16}/{'0' * SOCKET_NAME_MAX}"
 EXIT_SECONDS = 5.0
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
 class Children:
-    """Children of the keeper. The public methods are the requests; they raise UsageError."""
+    """The processes that the keeper has started. A request to the keeper calls one of the public
+    methods, which raise UsageError on failure."""
 
     def __init__(self, sockets: str) -> None:
         self._sockets = sockets
@@ -132,7 +135,8 @@ class Children:
 
 
 def _kill_unadopted() -> bool:
-    """Kill the descendants that would not become children; return whether there were none."""
+    """Kill the descendants that would not become children of this process when their parents die.
+    Return True if there were none."""
     for pid in (found := unadopted_descendants()):
         with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, signal.SIGKILL)
@@ -160,7 +164,8 @@ def kill_descendants() -> None:
 
 
 def exit_after(function: Callable[[], object]) -> NoReturn:
-    """Make a function the program of a forked child, which prints to descriptors 1 and 2."""
+    """Run a function as the main program of a forked child, and exit as the interpreter would.
+    `sys.stdout` and `sys.stderr` are reopened on descriptors 1 and 2."""
     code = 1
     try:
         sys.stdout = open(1, "w", buffering=1, closefd=False)
@@ -180,8 +185,11 @@ def exit_after(function: Callable[[], object]) -> NoReturn:
 
 
 def _fork() -> int:
-    """Fork a child that leads a process group. The kernel continues a stopped process whose group
-    becomes orphaned, so that it ends too if the keeper is killed."""
+    """Fork a child that leads its own process group.
+
+    If the keeper is killed, that group becomes orphaned, and the kernel continues its stopped
+    processes. So even a paused child ends with the keeper.
+    """
     try:
         pid = os.fork()
     except OSError as error:
@@ -242,7 +250,8 @@ def _serve(channel: socket.socket, owner: int, children: Children, signals: list
 def keep(
     owner: int, parent: str, modules: Sequence[str], create: Callable[[str], Children] = Children
 ) -> NoReturn:
-    """Serve the owner, and clean up."""
+    """Answer the requests of the process `owner` until it ends or disconnects. Then kill all
+    descendants, remove the temporary folders, and exit."""
     signals: list[int] = []
     for stop in STOP_SIGNALS:
         signal.signal(stop, lambda number, _: signals.append(number))

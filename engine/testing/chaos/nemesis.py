@@ -41,22 +41,24 @@ JOURNAL_BYTES_MAX = 1 << 28
 REPAIR_SECONDS = 20.0
 EXIT_SECONDS = 20.0
 DISK_FULL_SECONDS = 5.0
-"""Time without new entries after which a disk fault has missed its targets."""
+"""Time for which a disk fault is awaited while the logs do not grow. If no replica is affected by
+then, the fault counts as having had no effect."""
 EFFECT_ROUNDS_MAX = 10
 MESSAGE_FAULTS = LABRPC_UNRELIABLE._replace(request_duplicate=0.2, reply_duplicate=0.1)
 
 
 class Nemesis:
-    """Injects one fault after the other into a group, and heals it. Raises EngineError if it
-    cannot.
+    """Injects faults into a group of replicas, one at a time, and heals each. Raises EngineError if
+    that fails.
 
-    `check_available` returns once the group serves. `clients` are names that use the proxy.
-    `members` changes with the faults; all other names of the group are free for new members. At
-    least `members_min` members always remain (default: all but one, and three). `stop_event` ends a
-    fault early, and then nothing is healed any more. `sharded_store` is the store that the group
-    belongs to, if it is sharded; `check_shards` returns once some of its shards serve.
-    `check_full_disks` returns once the group has served reads, and refused a write if its argument
-    is true.
+    `check_available` must block until the group serves. `clients` are the names under which clients
+    use the proxy. `members` lists the current members; the group's other names are free for new
+    ones. At least `members_min` members always remain (default: all but one, and at least three).
+    Setting `stop_event` ends the current fault early, without healing.
+
+    `sharded_store` is the store that the group belongs to, if it is sharded. `check_shards` must
+    block until the given shards serve. `check_full_disks` must block until the group has served
+    reads and, if its argument is true, has refused a write.
     """
 
     def __init__(
@@ -87,7 +89,8 @@ class Nemesis:
         """True while messages are duplicated; `duplication_count` is the number of such periods so
         far."""
         self.recovery_times: list[float] = []
-        """Seconds from each heal, when all processes ran again, until the group served."""
+        """For each healed fault, the seconds from when all processes were running again until the
+        group served."""
         self.notes: list[str] = []
         """Details of the last fault, for the log."""
         self.affected: list[str] = []
@@ -374,16 +377,18 @@ class Nemesis:
         return self.select_targets(target)
 
     def _fill_disks(self, names: list[str], *, logs: bool = False) -> bool:
-        """Fill disks, and wait until the replicas have used up their logs. Return whether any
-        has."""
+        """Make the disks of these replicas full, and wait until the replicas run out of space in
+        their logs. Return whether at least one did."""
         for name in names:
             self.group.powers[name].fail_writes()
             if logs:
                 self.group.powers[name].fail_stderr()
-            # A failed snapshot releases the spare segments, which could last for minutes.
+            # Request a snapshot, which fails and so releases the preallocated log segments. The
+            # replica could otherwise write into them for minutes.
             self.group.take_snapshot(name, self.notes)
             self.group.close_admin_connections(name)
-        blocking = (len(self.members) + 1) // 2  # then writes end, and no further log fills
+        # Once this many disks are full, no write commits, so the other logs stop growing.
+        blocking = (len(self.members) + 1) // 2
         full = self._await_effect(names, min(len(names), blocking), lambda _, status: status.full)
         self.disk_effects["full_replicas"] += full
         if full:
@@ -393,8 +398,11 @@ class Nemesis:
     def _await_effect(
         self, names: list[str], count: int, is_affected: Callable[[str, Status], bool]
     ) -> int:
-        """Wait until a disk fault has affected `count` replicas, or their logs no longer grow.
-        Return the number of affected ones; without any, the fault does not count."""
+        """Wait until a disk fault has affected `count` replicas, or until their logs stop growing.
+
+        Return the number of affected replicas. If it is 0, the fault is recorded as having had no
+        effect.
+        """
         timeout, ends = DISK_FULL_SECONDS * self.group.factor, 0
         deadline = Deadline(timeout, POLL_SECONDS)
         give_up_at = monotonic() + EFFECT_ROUNDS_MAX * timeout

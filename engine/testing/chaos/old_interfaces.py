@@ -25,7 +25,8 @@ def random_members(self: Nemesis, count: int) -> list[str]:
 
 
 def check_history(one: KeySet, notes: Sequence[Operation], now: Mapping[str, str] | None) -> None:
-    """Check a key set with another history than its own."""
+    """Check the key set `one` as if its history were `notes`. `now` has its final values, or is
+    None."""
     key_set = copy(one)
     key_set.history = list(notes)
     check_key_set(key_set, now)

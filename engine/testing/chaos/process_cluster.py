@@ -43,7 +43,8 @@ from engine.wire.addresses import private_address
 
 INSTRUMENTED = "engine.testing.chaos.instrumented_process"
 START_SECONDS = 60.0
-"""Limit for a program that hangs while it starts; one that exits is noticed at once.
+"""Time limit for a server to start. It matters only if the server hangs: an exit is noticed at
+once.
 
 A start takes half a second of processor time, and took over 20 s where five processes started on an
 overloaded machine.
@@ -78,12 +79,15 @@ class Node:
 
 
 class Cluster(Closeable):
-    """A cluster of processes, for one thread: the processes end with the thread that started them.
+    """Named server processes for a test, connected through a fault proxy unless `proxied` is false.
 
-    `folder` gets the log files. `factor` multiplies the start timeout. Every process ends by itself
-    after `max_seconds`, in case it is never stopped. A `keeper`, which clusters can share, forks
-    all processes without `power` instead; they end with it, and only scripts and processes with
-    failpoints after `max_seconds`. Unless `proxied`, there is no proxy.
+    Use it from one thread: the processes end with the thread that started them. Their logs are
+    written to `folder`. `factor` multiplies the start timeout. Every process ends by itself after
+    `max_seconds`, in case it is never stopped.
+
+    With a `keeper`, which clusters can share, processes that need no simulated power loss are
+    forked by the keeper and end with it. `max_seconds` then applies only to scripts, and to
+    processes with failpoints or a simulated power loss.
     """
 
     def __init__(
@@ -128,7 +132,7 @@ class Cluster(Closeable):
         self._addresses[name] = address
 
     def name_of(self, address: str) -> str:
-        """Return the name of an address, "" for "": the inverse of `address`."""
+        """Return the name of the process that listens at an address, or "" for an empty address."""
         return address.rpartition("/")[2]
 
     def via(self, source: str, destinations: Sequence[str] = ()) -> Mapping[str, str]:
@@ -190,7 +194,8 @@ class Cluster(Closeable):
         power: PowerLoss | None,
     ) -> Process:
         is_script = program.endswith(".py")  # it may patch classes, so it needs their source
-        # The library for power losses is loaded by `exec`, and a keeper has compiled modules.
+        # The keeper cannot fork these: the library for power losses must be loaded by `exec`, and
+        # the keeper has already imported the compiled modules.
         keeper = self._keeper if power is None and not is_script else None
         if keeper is None or kill_at:
             flags = ["--parent", str(keeper.pid if keeper else os.getpid())]
@@ -288,7 +293,7 @@ class Cluster(Closeable):
     # --- shutdown --------------------------------------------------------------------------------
 
     def crashes(self) -> list[str]:
-        """Return a description of each process that failed by itself, and report each only once."""
+        """Return a description of each process that has failed by itself since the last call."""
         for node in self._nodes.values():
             self._record_crash(node)
         crashes, self._crashes = self._crashes, []
@@ -314,10 +319,12 @@ class Cluster(Closeable):
 
 
 def report_crashes(crashes: str, *exit_arguments: object) -> None:
-    """Raise EngineError if there are crashes at the end of a `with` block, even of a failed one.
+    """Raise EngineError at the end of a `with` block if servers have crashed, even if the block
+    failed.
 
-    The block's own exception is chained: its handler would otherwise hide the crashes. Only one
-    that ends the program with a failure anyway, as Ctrl-C does, passes, with a note.
+    The block's own exception is only chained, because its handler would otherwise hide the crashes.
+    KeyboardInterrupt and a failing SystemExit end the program anyway, so they propagate, with the
+    crashes added as a note.
     """
     if not crashes:
         return

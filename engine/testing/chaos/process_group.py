@@ -18,7 +18,8 @@ def is_member(process: psutil.Process, group: int) -> bool:
 
 
 def send_signal(pid: int, *numbers: int) -> bool:
-    """Send signals to a process if it runs in the group of this one; return whether it does."""
+    """Send signals to a process, but only if it is in the process group that the calling process
+    leads. Return whether it is."""
     try:
         process = psutil.Process(pid)  # it checks before each signal that the pid was not reused
         if not is_member(process, os.getpid()):

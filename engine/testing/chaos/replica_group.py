@@ -51,13 +51,17 @@ MemberMap = dict[int, tuple[str, bool]]
 class ReplicaGroup(Closeable):
     """A group of `members` initial voters, and `spares` data directories for members added later.
 
-    `verb` is `kv` or `raft`, and `flags` are for every `engine VERB serve`. `program` replaces
-    `engine`, with `program_arguments` in front of the verb. With `power`, members lose what was not
-    synced when they are killed with `power=True` (`powers`); with `points`, failpoints can be armed
-    while they run (`controls`); with `trace`, their events are written to `traces`. No process runs
-    before `start`. A context manager that ends all processes; for one thread. Several groups with
-    different prefixes can share a `cluster`, which then ends the processes of all.
-    Otherwise `seed`, `factor`, `max_seconds` and `keeper` are those of the group's own `Cluster`.
+    `verb` is `kv` or `raft`, and `flags` are passed to every `engine VERB serve`. `program`
+    replaces `engine`, with `program_arguments` in front of the verb.
+
+    With `power`, members lose what was not synced when they are killed with `power=True` (see
+    `powers`). With `points`, failpoints can be armed while they run (see `controls`). With `trace`,
+    their events are written to the files in `traces`.
+
+    No process runs before `start`. The group is a context manager that ends all processes, and is
+    not thread-safe. Several groups with different prefixes can share a `cluster`, which then ends
+    the processes of all. Without one, the group creates its own `Cluster` from `seed`, `factor`,
+    `max_seconds` and `keeper`.
     """
 
     def __init__(
@@ -144,7 +148,8 @@ class ReplicaGroup(Closeable):
     def start(self, name: str, *, in_place_of: str = "", **options: Any) -> None:
         """Start or restart a member, with additional `flags` and `options` for `Cluster.start`.
 
-        With `in_place_of` it has the name and the addresses of that process of the cluster.
+        With `in_place_of`, the member runs with its own data directory, but under the name and the
+        addresses of that other process.
         """
         place = in_place_of or name
         initial_members = self._initial_members.items()
@@ -178,7 +183,8 @@ class ReplicaGroup(Closeable):
         )
 
     def start_all(self, names: Sequence[str]) -> dict[str, str]:
-        """Start members in parallel, and return once each serves: by name, why a start failed."""
+        """Start members in parallel, and wait until each serves or fails. Return the error message
+        of each member that failed, by name."""
         for name in names:
             self.start(name, wait=False)
         failed = {}
@@ -257,7 +263,8 @@ class ReplicaGroup(Closeable):
         return {name: status for name, status in statuses.items() if status is not None}
 
     def take_snapshot(self, name: str, notes: list[str]) -> None:
-        """Let a member of a store take a snapshot; `notes` gets the reason if it does not."""
+        """Ask a member of a store to take a snapshot. If it does not, append the reason to
+        `notes`."""
         admin = self.admin_client(name)
         try:
             if isinstance(admin, StoreAdminClient):
@@ -335,7 +342,8 @@ class ReplicaGroup(Closeable):
         self.ids[name] = create_member_dir(str(self.data_dir(name)))
 
     def replace_folder(self, name: str, folder: Path) -> None:
-        """Move the data directory of another member to the place of that of a stopped one."""
+        """Replace the data directory of a stopped member by `folder`, and adopt the member ID that
+        is stored there."""
         shutil.rmtree(self.data_dir(name))
         self.ids[name] = read_member_id(str(folder.rename(self.data_dir(name))))
 
@@ -350,8 +358,8 @@ class ReplicaGroup(Closeable):
             self.reset(name)
 
     def await_disk_recovery(self) -> None:
-        """Wait until new members vote in place of all that have lost their disk. Raises
-        EngineError."""
+        """Wait until each member that lost its disk has been replaced by a new voter. Raises
+        EngineError after a timeout."""
         for name, old_id in self.lost_disks.items():
             self._await_membership(self.ids[name], votes=True)
             self._await_membership(old_id, votes=False)
@@ -387,7 +395,8 @@ class ReplicaGroup(Closeable):
             raise
 
     def expect_removal_refused(self, name: str) -> str:
-        """Request the removal of a member without which too few voters run, and return the refusal.
+        """Ask the leader to remove a member although that would leave too few running voters, and
+        return the text of its refusal.
 
         Raises EngineError if the leader agrees.
         """

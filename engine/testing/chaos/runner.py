@@ -53,7 +53,8 @@ from engine.waiting import Deadline, wait_until
 UNPINNED_CLIENTS = 5
 """Number of clients that may use every replica."""
 SEGMENT_BYTES, SNAPSHOT_BYTES = 1 << 14, 30_000
-"""Small sizes, so that logs are compacted and snapshots are sent all the time."""
+"""Segment size and snapshot threshold of the replicas. They are small, so that logs are compacted
+and snapshots are sent all the time."""
 RECOVERY_SECONDS = 10.0
 CONVERGENCE_SECONDS = 20.0
 STOP_SECONDS = 30.0
@@ -61,7 +62,8 @@ POLL_SECONDS = 0.05
 WARMUP_OPERATIONS = 100
 """Number of operations that must be acknowledged before the first fault."""
 PARTITION_SECONDS_MIN = 2.0
-"""Total duration of partitions after which some reads must have been answered during them."""
+"""If the partitions of a run last this long in total, at least one read must have been answered
+during a partition."""
 LOGS_MAX = 500
 """Number of log files kept from ended processes; a run of a day has a hundred thousand."""
 SPARE_REPLICAS = 1
@@ -296,16 +298,19 @@ class ChaosRun:
             self._check_key_available(key, self._probe, "After")
 
     def _check_shards(self, shards: Iterable[int]) -> None:
-        """Check the same for some shards during a fault, and read with a new client. Raises
-        Violation."""
+        """Check that each of these shards acknowledges a write and a read in time while a fault is
+        active. The read uses a new client. Raises Violation otherwise."""
         via, keys = self._via("probe"), probe_keys(SHARDS)
         with Store(ShardedEndpoints(via), timeout=self._recovery_timeout(), via=via) as reader:
             for shard in shards:
                 self._check_key_available(keys[shard], reader, "During")
 
     def _check_full_disks(self, refuses_writes: bool) -> None:
-        """Check that every shard is read in time while disks are full, and with `refuses_writes`
-        that a client is given this reason for a refusal. Raises Violation."""
+        """Check that every shard answers a read in time while disks are full.
+
+        With `refuses_writes`, also check that a client's write is refused for lack of space. Raises
+        Violation otherwise.
+        """
         shared, timeout = self.shared, self._recovery_timeout()
         refused = shared.refused_for_space
         statuses = partial(self.group.statuses, self.nemesis.members)
@@ -341,7 +346,8 @@ class ChaosRun:
             raise WrongData(f"The key `{key}` was set to {value}, and is {entry}.")
 
     def _put_when_there_is_space(self, key: str, value: str) -> None:
-        """Write a key; replicas need a moment to notice free space. Raises EngineError."""
+        """Write a key, and retry while the store reports full disks: replicas need a moment to
+        notice free space. Raises EngineError."""
         deadline = Deadline(self._recovery_timeout(), POLL_SECONDS)
         while True:
             try:
@@ -376,7 +382,8 @@ class ChaosRun:
     # --- shutdown --------------------------------------------------------------------------------
 
     def _stop_threads(self, clients: list[WorkloadClient]) -> None:
-        """Stop all threads: first those that create work for others."""
+        """Stop the clients, then the checker, and last the watchers, so that no thread gets new
+        work after its end."""
         shared, factor = self.shared, self.config.factor
         failed = bool(shared.violations or shared.thread_errors or self.stopped)
         self.stop_event.set()
@@ -571,7 +578,7 @@ def probe_keys(shard_count: int) -> list[str]:
 
 
 def percentile(times: list[float], share: float) -> float | None:
-    """Return the time that this share of the sorted times does not exceed; None without times."""
+    """Return the percentile `share` (0 to 1) of sorted times, or None if there are none."""
     if not times:
         return None
     return round(times[min(len(times) - 1, int(share * len(times)))], 3)

@@ -3,9 +3,9 @@
 The nemesis calls the method with the name of a fault, and heals it. Each fault begins when every
 group serves exactly its own shards.
 
-The intact group must stay available during a cancelled move and while the other one is missing. So
-must the first group while folders are swapped, unless all are, and every shard while the controller
-is lost.
+The faults also check availability. During a cancelled move, or while one group is missing, the
+intact group must serve. While folders are swapped, the first group must serve, unless the target is
+`all`. While the controller is lost, every shard must be served.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from engine.waiting import pause
 MOVE_SECONDS = 0.2
 """Time within which most of the moves that were ordered together end on an idle machine."""
 GROUPS = {"first": FIRST, "other": OTHER}
-"""Numbers of the groups by target."""
+"""Number of the group that each target of a fault refers to."""
 
 
 class ShardFaults:
@@ -50,8 +50,11 @@ class ShardFaults:
         pause(self.rng.uniform(0, MOVE_SECONDS))
 
     def move(self, target: str) -> Callable[[], None]:
-        """Move shards, several before this returns and then one after the other. With the target
-        `leader`, kill or pause the leader of one of the two groups meanwhile."""
+        """Start several shard moves, and return a function that starts one more.
+
+        With the target `leader`, also kill or pause the leader of one of the two groups during the
+        moves.
+        """
         store = self.store
         self._start_moves()
         if target == "leader":
@@ -80,7 +83,8 @@ class ShardFaults:
         self.check_shards(held)
 
     def missing_group(self, target: str) -> None:
-        """Start a group with empty folders, make it a group again, and move a shard each way."""
+        """Restart a group with empty folders, set it up as a group of the store again, and order
+        one shard moved to it and one away from it. The other group must keep serving."""
         store, missing = self.store, GROUPS[target]
         store.rebalance()
         lost, intact = store.shards_of(missing), store.shards_of(opposite(missing))
@@ -99,11 +103,13 @@ class ShardFaults:
         self.check_shards(intact)
 
     def swapped_groups(self, target: str) -> None:
-        """Swap the folder of the other group with one of the first, at the end of a move.
+        """At the end of a shard move, swap the folders of the second group's replica and of a
+        replica of the first group.
 
-        The old owner has not learnt yet that the new one serves the shard. After the swap it asks a
-        replica of its own, and must not take that answer for permission to serve the shard again.
-        With `all`, the other replicas of the first group have no folder, and stay down.
+        The old owner has not learnt yet that the new owner serves the shard. After the swap, its
+        question about this reaches a replica of its own group. It must not take that answer as
+        permission to serve the shard again. With the target `all`, the other replicas of the first
+        group stay down.
         """
         store, source = self.store, OTHER if target == "all" else FIRST
         store.rebalance()
@@ -123,8 +129,11 @@ class ShardFaults:
             self.check_shards(store.shards_of(FIRST))
 
     def lost_controller(self, target: str) -> None:
-        """Lose the controller; with `move` during moves, of which one group may have heard nothing.
-        With `empty`, an empty controller is set up at its address."""
+        """Kill the shard controller for good, and check that all shards are still served.
+
+        With the target `move`, this happens during shard moves, which one group may not have learnt
+        of. With `empty`, a new, empty controller is then set up at the old address.
+        """
         store = self.store
         if target == "move":
             if lagging := self.rng.choice((0, FIRST, OTHER)):

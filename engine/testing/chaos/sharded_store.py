@@ -47,7 +47,8 @@ FIRST, OTHER = 1, 2
 """Numbers of the groups."""
 STATUS_SECONDS = 5.0
 KEPT_CONFIGURATIONS = 2
-"""Number of early configurations that are never deleted: an empty group would begin with them."""
+"""Number of the earliest configurations that are never deleted from the controller, because a group
+that starts with empty folders would begin with them."""
 
 Result = TypeVar("Result")
 
@@ -69,7 +70,8 @@ class ShardedStore(Deployment, Closeable):
             OTHER: self.other,
         }
         self._next_controller = self._new_group(first.folder, "rebuilt")
-        """Place of the next rebuilt controller, which gets another address than the lost one."""
+        """Stopped replica that becomes the controller at the next rebuild. Its address differs from
+        that of the lost controller."""
         self._is_controller_lost = False
         self._timeout = MEMBER_CHANGE_SECONDS * first.factor
         self._empty_folders = first.folder / "empty"
@@ -155,7 +157,8 @@ class ShardedStore(Deployment, Closeable):
         self.settle()
 
     def set_up(self) -> None:
-        """Make one store of the running parts, as a script does that may run at every start."""
+        """Initialise the controller and join both groups, like a setup script that may run again at
+        every start."""
         self._controller.create(SHARDS, self.endpoints(CONTROLLER).peers)
         for number in self.group_numbers():
             self.prepare_group(number)
@@ -170,7 +173,7 @@ class ShardedStore(Deployment, Closeable):
         _start(self.parts[CONTROLLER])
 
     def stop(self, part: int) -> None:
-        """Kill all replicas of a part."""
+        """Kill all replicas of a group, or of the controller."""
         self.parts[part].kill(*self.parts[part].running())
 
     def via(self, client: str, pinned_to: str = "") -> dict[str, str]:
@@ -188,7 +191,8 @@ class ShardedStore(Deployment, Closeable):
         return addresses | self.other.via(client)
 
     def cut(self, source: int, destination: int) -> None:
-        """Drop the requests of one part to another, but not those in the other direction."""
+        """Drop the requests that one group (or the controller) sends to another. Requests in the
+        opposite direction still pass."""
         for name in self.parts[source].names:
             for other in self.parts[destination].names:
                 self.first.proxy.cut(name, other)
@@ -196,15 +200,15 @@ class ShardedStore(Deployment, Closeable):
     # --- folders ---------------------------------------------------------------------------------
 
     def start_empty(self, part: int) -> None:
-        """Start a stopped part at its addresses, but with empty folders, until
-        `stop_misplaced`."""
+        """Start a stopped group or controller at its usual addresses, but with empty folders. It
+        runs until `stop_misplaced` is called."""
         own = self.parts[part]
         self._misplaced += own.founders
         _start(self._new_group(self._empty_folders, own.prefix, len(own.founders)))
 
     def start_swapped(self, name: str) -> None:
-        """Start a stopped replica of the first group and the stopped other group, each with the
-        folder of the other, until `stop_misplaced`."""
+        """Start the stopped replica `name` of the first group and the stopped replica of the second
+        group with each other's folders. They run until `stop_misplaced` is called."""
         (other,) = self.other.names
         self._misplaced += (name, other)
         self.first.start(name, in_place_of=other, wait=False)
@@ -263,7 +267,7 @@ class ShardedStore(Deployment, Closeable):
         self.newest = self._controller.move(shard, opposite(self.newest.owners[shard]))
 
     def call_off(self, shard: int) -> None:
-        """Call off the move of a shard, which its holder must not have handed over."""
+        """Cancel the move of a shard. Its old owner must not have handed it over yet."""
         deadline = Deadline(self._timeout, POLL_SECONDS)
         while shard not in (result := self._controller.call_off()).shards:
             if not deadline.wait():  # until then, the holder may be electing a leader

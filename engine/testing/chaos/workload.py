@@ -40,9 +40,11 @@ CLIENTS_PER_GROUP_MAX = 5
 SETS_PER_GROUP = ("registers", "registers", "text", "text", "versions")
 """Types of the key sets that a group of clients uses at a time."""
 UNPINNED_SECONDS, PINNED_SECONDS = 4.0, 0.3
-"""Timeouts of clients: a client that may use every replica soon finds one that responds."""
+"""Request timeouts of a client that may use every replica, and of one that is pinned to a single
+replica. The former soon finds a replica that responds."""
 PINNED_READ_SHARE = 0.5
-"""Share of additional reads of pinned clients: they detect stale data at a replica left behind."""
+"""Probability that a client that is pinned to one replica reads its whole key set instead of a
+random operation. These reads detect stale data at a replica that is cut off."""
 UNKNOWN_WRITES_MAX = 8
 """Number of writes of unknown outcome after which a key set ends early: each may double the cost of
 checking its history."""
@@ -115,14 +117,16 @@ class SharedState:
             return key_set
 
     def end_operation(self, key_set: KeySet) -> None:
-        """Count an operation as ended, and retire the set after its last one."""
+        """Count an operation as ended. After the last operation on a key set, hand the set to the
+        checker."""
         with self.lock:
             key_set.in_flight -= 1
             if key_set.in_flight == 0 and key_set.remaining <= 0:
                 self.retired_sets.append(key_set)
 
     def retire_all(self) -> None:
-        """Retire all sets, once all clients have stopped."""
+        """Hand all key sets that were used to the checker. Call it after all clients have
+        stopped."""
         with self.lock:
             for sets in self._client_groups:
                 for key_set in sets:
@@ -133,7 +137,8 @@ class SharedState:
     def record_response(
         self, key_set: KeySet, entry: Operation, operation: GeneratedOperation, revision: int
     ) -> None:
-        """Record an operation with a response, which is of this revision of the set's shard."""
+        """Record an operation that the store has answered. `revision` is the revision of the key
+        set's shard in the response."""
         shard = key_set.shard
         with self.lock:
             key_set.history.append(entry)
@@ -247,10 +252,11 @@ class StoreThread:
 
 
 class WorkloadClient(StoreThread):
-    """A client; call `join` after the stop event.
+    """Client thread that runs random operations and records their results; `join` it after the stop
+    event.
 
-    With a single server it is pinned to it: it gives up sooner, and reads more. `factor` multiplies
-    the timeout of others.
+    A client with a single server is pinned to it: it gives up sooner, and reads more. `factor`
+    multiplies the timeout of clients that are not pinned.
     """
 
     def __init__(
@@ -302,8 +308,8 @@ class WorkloadClient(StoreThread):
             result = MAYBE
         except CompareFailed as error:
             result = (False, error.modified, error.version)
-            # It has no session: if the network duplicates the request, which TCP never does, the
-            # client sees only the second result.
+            # A `put_version` has no session. If the network duplicates it, which TCP never does,
+            # the client sees only the second result.
             duplicated = duplicated or duplications != nemesis.duplication_count
             if kind == "put_version" and duplicated:
                 result = MAYBE
@@ -329,8 +335,8 @@ class WorkloadClient(StoreThread):
 class Watcher(StoreThread):
     """A thread that watches all keys of a run, with a checker for each shard.
 
-    A watcher that is pinned to a replica may be disconnected until the missed events are compacted;
-    others may not. In a sharded store no watcher is pinned.
+    A watcher that is pinned to one replica may be cut off for so long that the events it missed are
+    compacted. For any other watcher that is a violation. In a sharded store no watcher is pinned.
     """
 
     def __init__(
@@ -375,7 +381,8 @@ class Watcher(StoreThread):
 
 
 def client_group_count(clients: int) -> int:
-    """Return the number of groups for this many clients."""
+    """Return the number of groups into which this many clients are divided. The clients of a group
+    share their key sets."""
     return -(-clients // CLIENTS_PER_GROUP_MAX)
 
 

@@ -1,8 +1,9 @@
-"""Chooses the requests that get a fault.
+"""Chooses which requests of a user's program get a fault.
 
-Requests are counted by their site (`Request.site`). Each site gets each fault that fits it within
-its first requests, and then at growing distances. So a short program meets all faults, a rare
-request gets as many as a frequent one, and a long program makes progress.
+Requests are grouped by site: their operation and key prefix, which approximate the line of the
+program that sent them (`Request.site`). A site gets each applicable kind of fault within its first
+requests, and after that at growing intervals. So a short program meets all faults, a rare request
+gets as many as a frequent one, and a long program makes progress.
 """
 
 from __future__ import annotations
@@ -22,8 +23,13 @@ KILL_BEFORE, KILL_AFTER = "kill-program:before", "kill-program:after"
 
 
 class Frequency(Record):
-    """A fault skips about `skipped` requests of a site. Faults that take long have limits for a
-    site and for a run. Of those that are due, one of the lowest `rank` is chosen."""
+    """Priority and limits of one kind of fault.
+
+    Requests are grouped by site, which is their operation and key prefix. About `skipped` requests
+    of a site pass before the fault first occurs there. `site_max` and `run_max` limit how often a
+    slow fault occurs at one site and in the whole run. Among the faults that are due and have hit
+    the site least often, one with the lowest `rank` is chosen.
+    """
 
     rank: int
     skipped: int = 0
@@ -44,15 +50,21 @@ FREQUENCIES = {
     KILL_AFTER: Frequency(2, site_max=2, run_max=20),
 }
 SITES_MAX = 32
-"""Number of sites beyond which requests differ only by their operation."""
+"""Maximum number of sites (pairs of operation and key prefix) that are told apart. Requests of
+further sites are grouped by their operation alone."""
 RESERVED_REQUESTS = 30
-"""Number of requests after the first lease that wait for a late write: other faults would keep the
-program from reaching the work under its lock."""
+"""Number of requests, from the program's first lease on, during which most faults are suspended in
+favour of a `late-write` fault. They would keep the program from reaching the work under its lock.
+"""
 GROWTH, GROWTH_STEPS_MAX = 3, 6
 
 
 class Site:
-    """Faults of one site, which do not depend on how threads interleave it with others."""
+    """Fault counters and random generator for the requests with one operation and key prefix.
+
+    Each site has its own, so that its faults do not depend on how threads interleave their
+    requests.
+    """
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
@@ -62,8 +74,11 @@ class Site:
 
 
 class Aim:
-    """Draws faults of `kinds` from a seed. `armed` has single faults, each for the next request
-    that it fits and that has a key with a prefix."""
+    """Chooses the fault, if any, for each request of a program.
+
+    Faults of the enabled `kinds` are drawn from the seed. `armed` lists one-time faults as (kind,
+    key prefix): each hits the next request that it applies to and that has a key with this prefix.
+    """
 
     def __init__(self, seed: int) -> None:
         self.kinds: Collection[str] = ()
@@ -78,7 +93,8 @@ class Aim:
         return kind in self.kinds or any(kind == armed for armed, _ in self.armed)
 
     def choose(self, request: Request, fitting: Sequence[str]) -> str:
-        """Return one of the faults that fit a request, or ""."""
+        """Return the kind of fault that a request gets, or "" for none. `fitting` lists the kinds
+        that apply to the request."""
         for kind, prefix in self.armed:
             if kind in fitting and any(
                 key.startswith(prefix) for key in request.keys or [request.key]
@@ -95,8 +111,10 @@ class Aim:
         site = self._site_of(request)
         due = [kind for kind in fitting if kind in self.kinds and self._count_down(site, kind)]
         if LOST_REPLY in due and site.hits[LOST_REQUEST] and not site.hits[LOST_REPLY]:
-            due = [LOST_REPLY]  # this retry may be the last request of its site
-        elif site.was_just_hit or not due:  # the program's retry succeeds
+            # Hit the retry too, because it may be the last request of its site.
+            due = [LOST_REPLY]
+        elif site.was_just_hit or not due:
+            # Spare the request after a fault, so that the program's retry succeeds.
             site.was_just_hit = False
             return ""
         site.rng.shuffle(due)
@@ -126,7 +144,8 @@ class Aim:
         return self._sites[name]
 
     def _count_down(self, site: Site, kind: str) -> bool:
-        """Count a request that a fault fits, and return whether the fault is due."""
+        """Count one more request of a site towards the next fault of this kind, and return whether
+        that fault is due."""
         _, skipped, site_max, run_max = FREQUENCIES[kind]
         if kind not in site.to_skip:
             site.to_skip[kind] = site.rng.randint(skipped, skipped + skipped // 2)

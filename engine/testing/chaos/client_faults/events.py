@@ -1,4 +1,5 @@
-"""Log of the faults that were aimed at clients, and of the errors that these have met."""
+"""Log of the faults that were injected into clients' requests, and of the errors that the clients
+met as a result."""
 
 from __future__ import annotations
 
@@ -9,15 +10,17 @@ from engine.record import Record
 
 
 class ClientErrors(Record):
-    """Numbers of the errors that clients have met, as their connections show them."""
+    """Numbers of errors that clients have met, by kind, as the proxy infers them from the
+    traffic."""
 
     unknown_outcomes: int = 0
-    """Writes that a client gave up without an answer."""
+    """Number of writes for which a client stopped waiting before it had an answer."""
     broken_connections: int = 0
-    """Connections that broke while a request or a subscription waited on them, and outages
-    through which a native read waited."""
+    """Number of connections that broke while a request or a subscription was waiting on them. An
+    outage during which a read of the native client was waiting counts too."""
     lost_leases: int = 0
-    """Leases that had ended when their holder used them, or that another client took over."""
+    """Number of leases that had already ended when their holder used them, or that another client
+    took over."""
     ended_watches: int = 0
     kills: int = 0
 
@@ -27,14 +30,18 @@ NO_FAULT = "no known fault"
 
 
 class ClientEvent(Record):
-    """The beginning of a `fault` at a `monotonic` time, or with `error`, a field of
-    `ClientErrors`, one of its effects."""
+    """Log entry for the start of a fault, or for an error that the fault caused in a client.
+
+    `at` is a `monotonic` time, and `fault` describes the fault. `error` is empty for the start of a
+    fault, and otherwise the name of a field of `ClientErrors`.
+    """
 
     at: float
     fault: str
     error: str = ""
     is_hidden: bool = False
-    """True for an error that a native client overcomes without an exception."""
+    """True if the native client recovers from the error by itself, so the program sees no
+    exception."""
 
 
 def count_errors(events: Iterable[ClientEvent]) -> ClientErrors:

@@ -1,9 +1,10 @@
-"""Carries out the faults of clients, and records the errors that they meet; no sockets, no clock.
+"""Injects faults into clients' requests and records the errors that follow, without any I/O.
 
-A native client repeats a write until its timeout, so a lost reply alone is no error for its caller.
-To save that wait, the repetition is answered as after a very long outage: the session has expired.
-A client without a timeout would never see this, so a run first finds out by a real outage whether
-the program gives up at all.
+A native client (`Store`, `AsyncStore`) retries a write until its timeout, so a lost reply alone
+causes no error in the program. To avoid waiting for that timeout, the injector answers the retry
+with "session expired", as the store would after a very long outage. A client without a timeout
+would never see this error. So a run first causes a real outage, to find out whether the program
+ever gives up.
 """
 
 from __future__ import annotations
@@ -21,16 +22,22 @@ from engine.testing.chaos.proxy.links import REPLY, REQUEST
 from engine.testing.chaos.proxy.zmtp import Message
 
 TTL_SECONDS_MAX = 30.0
-"""Longest lease whose end a run waits for by default."""
+"""Longest lease TTL for which a fault waits until the lease expires, unless the run raises the
+limit."""
 RECENT_SECONDS = 0.1
-"""Time for which a native client waits at least before it repeats a request."""
+"""Minimum time that a native client waits before it retries a request."""
 _LOSSES = (aim.LOST_REPLY, aim.LOST_REQUEST)
 _SIGNALS = (aim.KILL_BEFORE, aim.KILL_AFTER, aim.PAUSE)
 
 
 class Injector:
-    """Gets all messages of clients' connections, and `advance` before each call. The caller then
-    takes `outbox`: bytes for a direction of a connection, or None to reset it."""
+    """State machine that passes, drops, holds or changes each message between clients and the
+    store.
+
+    The caller sets the time with `advance` before every other call, and passes in all messages of
+    the clients' connections. It then empties `outbox`, whose entries are (client, direction, bytes
+    to send). None in place of the bytes means that the connection must be reset.
+    """
 
     def __init__(self, seed: int, program: Program) -> None:
         self.outbox: deque[tuple[Client, int, bytes | None]] = deque()
@@ -44,18 +51,24 @@ class Injector:
         self._calls = native.Calls()
         self._now, self._seconds_max = 0.0, inf
         self._gives_up = True
-        """False until a native client of a run has shown that it has a timeout."""
+        """Whether native clients are taken to give up on a write at some point. In a run with the
+        fault `outage:after`, it is False until a client has done so."""
         self._replica_fault = ""
 
     # --- commands of the harness -----------------------------------------------------------------
 
     def draw_faults(self, kinds: Sequence[str], seconds_max: float) -> None:
-        """Draw faults of these kinds from now on. `seconds_max` can raise their time limits."""
+        """Inject random faults of these kinds from now on.
+
+        If `seconds_max` is above the default limit of an outage, or of the wait for a lease to
+        expire, it replaces that limit.
+        """
         self._aim.kinds, self._seconds_max = kinds, seconds_max
         self._gives_up = aim.OUTAGE_AFTER not in kinds
 
     def arm(self, kind: str, prefix: bytes) -> None:
-        """Aim one fault at the next request that it fits."""
+        """Inject one fault into the next request that it applies to and whose key has this
+        prefix."""
         self._aim.armed.append((kind, prefix))
 
     def armed_kinds(self) -> list[str]:
@@ -66,13 +79,14 @@ class Injector:
         self._processes.clear()
 
     def begin_outage(self) -> None:
-        """Answer no request until `heal`."""
+        """Drop all requests and replies until `heal` is called."""
         self._end_window()
         self._record("outage")
         self.window = windows.Outage("outage")
 
     def set_replica_fault(self, description: str) -> None:
-        """Name the fault that explains errors from now on; "" once the store has recovered."""
+        """Set the fault of the replicas that clients' errors are attributed to from now on. Pass ""
+        once the store has recovered."""
         self._replica_fault = description
         if self.window and not description:
             self.window.on_store_recovered(self._now)
@@ -82,7 +96,8 @@ class Injector:
         self._end_window()
 
     def status(self) -> tuple[int, bool]:
-        """Return the number of requests so far, and whether a fault lasts."""
+        """Return the number of requests so far, and whether a lasting fault such as an outage is
+        active."""
         return self.request_count, self.window is not None
 
     def events_from(self, first: int, count: int) -> list[tuple[Any, ...]]:
@@ -91,7 +106,8 @@ class Injector:
     # --- input -----------------------------------------------------------------------------------
 
     def advance(self, now: float) -> None:
-        """Set the time, and end a fault that has had its effect."""
+        """Set the current time, and end the active fault if it has run out or has had its
+        effect."""
         self._now, window = now, self.window
         if isinstance(window, windows.Outage) and window.target and window.is_abandoned(now):
             self._give_up(window.target)
@@ -174,7 +190,8 @@ class Injector:
         return bool(request.fault)
 
     def _inject(self, client: Client, request: Request) -> None:
-        """Begin the fault of a request, unless it waits for the answer."""
+        """Start the fault that was chosen for a request. Faults that act on the reply start later,
+        when the reply arrives."""
         kind, now = request.fault, self._now
         if kind == aim.RESET or (kind == aim.LOST_REQUEST and client.is_redis):
             self._break(client, request.cause)
@@ -228,7 +245,8 @@ class Injector:
             self._deliver(client, message, requests)
 
     def _ends(self, watch: Request) -> bool:
-        """Return whether a watch ends in place of its next events."""
+        """Return whether a fault ends this watch instead of delivering its next events. This call
+        may choose that fault."""
         if not watch.fault and self._is_aiming() and self._choose(watch, [aim.END_WATCH]):
             self._record(watch.cause, events.ENDED_WATCH)
         return bool(watch.fault)
@@ -288,7 +306,8 @@ class Injector:
                 self.outbox += [(client, REQUEST, raw) for raw in messages]
 
     def _kill(self, cause: str) -> None:
-        """Kill the program, which meets no errors in the requests that it leaves."""
+        """Kill the program and drop its connections. Its pending requests do not count as
+        errors."""
         clients = [*filter(self._process_of, self._clients)]
         self._program.kill()
         self._record(cause, events.KILL)
@@ -320,12 +339,13 @@ class Injector:
         self._processes.pop(client, None)
         known = dict.fromkeys([*client.unanswered(), *self._calls.sessions.values()])
         waiting = [one for one in known if one.client is client and not one.is_settled]
-        # A native client has long repeated an old read, which is another `Request`.
+        # Ignore a native client's older reads: it has already retried them as new `Request`s.
         since = -inf if client.is_redis else self._now - RECENT_SECONDS
         return [one for one in waiting if one.session or one.sent_at >= since]
 
     def _give_up(self, request: Request) -> None:
-        """Record that a client has stopped waiting, unless it has the answer."""
+        """Record that a client has stopped waiting for a request. A write that has no answer yet
+        counts as an unknown outcome."""
         call = request.first_part or request
         if request.is_write and not (request.is_settled or call.is_counted):
             call.is_counted = True

@@ -1,4 +1,4 @@
-"""Leases of the clients, as far as the store's answers show them."""
+"""Tracks which client holds which lease, by observing the store's replies."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from engine.testing.chaos.client_faults.requests import (
 )
 
 LEASES_MAX = 256
-"""Number of leases that are followed; a cache has one for each key."""
+"""Maximum number of tracked leases. A program that uses the store as a cache has one for each
+key."""
 
 
 @dataclass(eq=False, slots=True)
@@ -24,9 +25,14 @@ class Lease:
     ttl: float
     expires_at: float
     lock: bytes | None
-    """Name of the lock that it holds or waits for: the folder of its first key, or that key."""
+    """Name of the lock that the lease holds or waits for; None until a key is attached to the
+    lease.
+
+    For a native client it is the lease's first key up to the last slash, or the whole key if that
+    has no slash. For a Redis client it is the key.
+    """
     cause: str = ""
-    """Description of the fault that has let it expire."""
+    """Description of the fault that made the lease expire; empty if there is none."""
 
 
 def _lock_name(key: bytes) -> bytes:
@@ -34,20 +40,22 @@ def _lock_name(key: bytes) -> bytes:
 
 
 class Leases:
-    """Leases that were granted and not released; those of one lock in the order of its queue."""
+    """Table of the leases that were granted and not released. Leases of the same lock are in the
+    order in which they queued for it."""
 
     def __init__(self) -> None:
         self.by_id: dict[Hashable, Lease] = {}
 
     def on_reply(self, client: Client, reply: Reply, now: float) -> Lease | None:
-        """Follow an answer, and return the lease that it shows to be lost, if any."""
+        """Update the table from a reply of the store. Return the lease that the reply shows to be
+        lost, if any."""
         request = reply.request
         if request.lease_use == GRANT:
             return self._on_grant(client, request, now) if reply.succeeded else None
         if (lease := self.used_by(request)) is None:
             return None
         if reply.found_nothing:
-            # A script returns the same to a client that has never held the lock.
+            # A Redis script also finds nothing for a client that has never held the lock.
             is_lost = not client.is_redis or now >= lease.expires_at
             return self.by_id.pop(request.lease) if is_lost else None
         if not reply.succeeded:
@@ -76,8 +84,11 @@ class Leases:
         return self.by_id.get(request.lease) if request.lease_use else None
 
     def held_by(self, client: Client, now: float, ttl_max: float) -> list[Lease]:
-        """Return the leases that hold a lock for the process of a client. Redis clients take any
-        connection of a pool, so they all count as one process."""
+        """Return the leases with a TTL up to `ttl_max` through which a client's process holds a
+        lock.
+
+        All Redis clients count as one process, because they may use any connection of a pool.
+        """
         live = [one for one in self.by_id.values() if one.lock and now < one.expires_at]
         return [
             lease

@@ -1,4 +1,4 @@
-"""Connection of a `Store` or `AsyncStore`: decodes its messages, and changes them for a fault."""
+"""Decodes the messages of a native client (`Store`, `AsyncStore`), and rewrites them for faults."""
 
 from __future__ import annotations
 
@@ -41,17 +41,22 @@ CALLS_MAX = 256
 
 
 class Calls:
-    """Recognises the calls of clients in their messages, on whichever connection."""
+    """Maps the messages of native clients to the calls that caused them, across all connections.
+
+    It recognises a retry of an earlier request, and the requests that one call sends to all shards.
+    """
 
     def __init__(self) -> None:
         self.sessions: dict[bytes, Request] = {}
         """Last write of each session."""
         self._rejected: dict[tuple[str, bytes], Request] = {}
         self._parts: dict[commands.Command, tuple[Request, set[int]]] = {}
-        """First part of recent calls that go to all shards, and the shards so far."""
+        """For each recent command that goes to all shards: its first request, and the shards that
+        it has been sent to so far."""
 
     def request(self, row: commands.Command, mode: int, number: int) -> Request:
-        """Return the request in a row of a frame: a new one, or the one that it repeats."""
+        """Return the `Request` for one command of a message. A retry gets the same object as the
+        first attempt."""
         session, sequence, command = (row[0], row[1], row[2:]) if mode == WRITE else (b"", 0, row)
         last, request = self.sessions.get(session), _request(command)
         if last and last.sequence == sequence:
@@ -150,7 +155,8 @@ def _reply(request: Request, answer: commands.Answer) -> Reply:
 
 
 def without_effect(message: Message, positions: Collection[int]) -> bytes:
-    """Return a message in which these writes change nothing, but are still answered."""
+    """Return the message with the writes at these positions replaced by a command that changes
+    nothing. The store still answers them."""
     content = _decode(message)
     nothing = commands.lease_keep_alive(commands.INTEGER_MAX)
     frames = _replace_rows(content, positions, 2, nothing)
@@ -160,14 +166,16 @@ def without_effect(message: Message, positions: Collection[int]) -> bytes:
 
 
 def with_expired_sessions(message: Message, positions: Collection[int]) -> bytes:
-    """Return a message in which these answers are those after a very long outage."""
+    """Return the message with the answers at these positions replaced by "session expired", which a
+    client gets after a very long outage."""
     content = _decode(message)
     frames = _replace_rows(content, positions, 0, (commands.SESSION_EXPIRED,))
     return _encode(message, content._replace(frames=frames))
 
 
 def as_compacted(message: Message) -> bytes:
-    """Return the message that a watch gets in place of these events if it has fallen behind."""
+    """Turn a message with watch events into the "compacted" notice that a lagging watch
+    receives."""
     content = _decode(message)
     return _encode(message, content._replace(since=0, compacted=content.after, events=()))
 
@@ -175,8 +183,11 @@ def as_compacted(message: Message) -> bytes:
 def _replace_rows(
     content: Any, positions: Collection[int], kept: int, rest: commands.Command
 ) -> tuple[bytes, ...]:
-    """Return the frames with `rest` after the first `kept` fields of the rows at these positions,
-    which count through all frames."""
+    """Return the frames of a message with some rows (commands or answers) changed.
+
+    Each row at one of `positions` keeps its first `kept` fields, followed by `rest`. Positions are
+    numbered across all frames.
+    """
     frames, first = [], 0
     for number, *rows in _frames(content):
         new = [row[:kept] + rest if at in positions else row for at, row in enumerate(rows, first)]

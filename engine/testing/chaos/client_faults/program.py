@@ -1,4 +1,4 @@
-"""The processes of the program under test, which are the only ones that the proxy signals."""
+"""Kills, pauses and resumes the program under test. The proxy signals no other processes."""
 
 from __future__ import annotations
 
@@ -13,20 +13,21 @@ from engine.testing.chaos.process_group import is_member
 
 
 class Program:
-    """A process, its descendants, and the process group that it leads; no process at first."""
+    """The processes of the program under test: a root process, its descendants, and the members of
+    its process group. There are none until `follow` is called."""
 
     def __init__(self) -> None:
         self._root: psutil.Process | None = None
         self._paused: list[psutil.Process] = []
 
     def follow(self, pid: int) -> None:
-        """Take a process as the program from now on."""
+        """Make the process with this ID the root process of the program."""
         self._root = None
         with suppress(psutil.Error):
             self._root = psutil.Process(pid)
 
     def process_of(self, client: Client) -> psutil.Process | None:
-        """Return the process of the program that has this connection."""
+        """Return the process of the program that owns a client's connection, or None."""
         for process in self._processes():
             with suppress(psutil.Error):
                 if client.is_redis:

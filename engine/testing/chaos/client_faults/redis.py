@@ -30,9 +30,10 @@ class RedisClient(Client):
     def __init__(self, peer: int) -> None:
         super().__init__(peer)
         self._waiting: deque[Request | None] = deque()
-        """One entry for each reply to come; None if its command neither reads nor writes."""
+        """Requests in the order of the replies that are still to come. None stands for a command
+        that neither reads nor writes data."""
         self._queued: list[Request] | None = None
-        """Commands since MULTI."""
+        """Commands that were queued since MULTI; None outside a transaction."""
 
     def requests_in(self, message: Message) -> list[Request]:
         words = leading_words(message.raw)

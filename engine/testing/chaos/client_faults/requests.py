@@ -1,4 +1,5 @@
-"""A client's request in either protocol, and the connection that carries it."""
+"""Types for a client's requests, replies and connection, common to the native protocol and
+Redis."""
 
 from __future__ import annotations
 
@@ -11,20 +12,21 @@ from engine.record import Record
 from engine.testing.chaos.proxy.zmtp import Message
 
 GRANT, ATTACH, RENEW, RELEASE = "grant", "attach", "renew", "release"
-"""Uses of a lease."""
+"""Values of `Request.lease_use`: what a request does with a lease."""
 KEY_BYTES_SHOWN = 40
 _FIRST_WORDS = re.compile(rb"[^0-9]*[/:]|[^0-9]*")
 
 
 @dataclass(eq=False, slots=True)
 class Request:
-    """One call of a client; the native client's repetitions of a write share it."""
+    """One read or write of a client. All retries of a native write share the same object."""
 
     name: str
     key: bytes
     is_write: bool = False
     session: bytes = b""
-    """Session of a native write that the store carries out only once."""
+    """ID of the session through which the store deduplicates a native write; empty for other
+    requests."""
     sequence: int = 0
     words: tuple[bytes, ...] = ()
     """The command of a Redis client."""
@@ -33,14 +35,16 @@ class Request:
     lease_use: str = ""
     ttl: float = 0.0
     first_part: Request | None = None
-    """Request to the first shard, if the call goes to all shards and this is another one."""
+    """If one call sends a request to every shard, the first of these requests. None in that first
+    request itself, and for all other calls."""
     client: Client | None = None
-    """Connection that has carried it last, at `sent_at`."""
+    """Connection on which the request was last sent; `sent_at` is the time of that."""
     sent_at: float = 0.0
     fault: str = ""
-    """Kind of the fault that is aimed at it."""
+    """Kind of the fault that was chosen for this request; empty if there is none."""
     cause: str = ""
-    """Description of the first fault that has kept its answer from the client."""
+    """Description of the first fault that kept the client from getting an answer to this
+    request."""
     answers_dropped: int = 0
     is_settled: bool = False
     """True once the client has the answer or has given up."""
@@ -48,12 +52,13 @@ class Request:
     keys: Sequence[bytes] = ()
     """Keys that the request names; `key` is the one that reports show."""
     is_pipelined: bool = False
-    """True for a Redis command behind another one, which shares the fate of its connection."""
+    """True for a Redis command that was sent while an earlier one on its connection was unanswered.
+    If the connection breaks, both fail."""
 
     @property
     def site(self) -> tuple[str, bytes]:
-        """Return a guess at the line of the program: the operation, and the key without its
-        variable end."""
+        """Return the operation and the key without its variable end, such as a number. Requests
+        that agree in both probably come from the same line of the program."""
         return self.name, _FIRST_WORDS.findall(self.key[:KEY_BYTES_SHOWN])[0]
 
     def __str__(self) -> str:
@@ -88,7 +93,8 @@ class Client(ABC):
 
     @abstractmethod
     def watch_in(self, message: Message) -> Request | None:
-        """Return the watch or subscription of which a message of the store has events."""
+        """Return the watch or subscription whose events a message from the store carries, or
+        None."""
 
     @abstractmethod
     def unanswered(self) -> list[Request]:

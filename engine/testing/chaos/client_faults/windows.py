@@ -1,4 +1,8 @@
-"""Faults that last: each decides on the messages of all clients until it has had its effect."""
+"""Faults that last for a while: outages, expiring leases and delayed writes.
+
+While such a fault is active, it decides for each message of every client whether the message is
+passed, dropped or held back.
+"""
 
 from __future__ import annotations
 
@@ -11,28 +15,33 @@ from engine.testing.chaos.client_faults.leases import Lease, Leases
 from engine.testing.chaos.client_faults.requests import GRANT, Client, Reply, Request
 
 PASS, DROP, HOLD, BREAK = range(4)
-"""Decisions on a message; BREAK resets its connection."""
+"""What a fault can do with a message: deliver it, drop it, hold it back until the fault ends, or
+reset its connection."""
 OUTAGE_SECONDS = 11.0
 """Longest outage by default: a little more than the default timeout of `Store`."""
 SILENCE_SECONDS = 4.0
-"""A native client that still waits repeats its request within 3.2 s."""
+"""Time without a retry after which a native client counts as having given up. A client that is
+still waiting retries within 3.2 s."""
 WAITING_ATTEMPTS = 4
 REDIS_RETRIES = 11
-"""Number of refusals of a command that end an outage; redis-py retries 10 times."""
+"""Number of refused attempts of one Redis command after which an outage ends. redis-py retries 10
+times."""
 TAKEOVER_SECONDS = 1.5
-"""Time after the end of a lease in which another client can use the lock."""
+"""Time for which a fault continues after a lease has expired, so that another client can take the
+lock and use it."""
 OVERTAKING_WRITES = 3
 
 
 class Window:
-    """A fault until `ends_at`, which lets all messages pass."""
+    """Base class of faults that last until `ends_at`. By default all messages pass."""
 
     def __init__(self, cause: str, ends_at: float) -> None:
         self.cause, self.ends_at = cause, ends_at
         self.held: dict[Client, list[bytes]] = {}
-        """Messages that the store gets at the end."""
+        """Requests that are held back, by client. They are delivered to the store when the fault
+        ends."""
         self.broken: set[Client] = set()
-        """Redis connections that have lost a message, and are reset at the end."""
+        """Redis connections that have lost a message. They are reset when the fault ends."""
 
     def on_requests(self, client: Client, requests: Sequence[Request], now: float) -> int:
         return PASS
@@ -48,7 +57,8 @@ class Window:
 
 
 class Outage(Window):
-    """No client gets an answer until the sender of `target` has given up, or up to `ends_at`.
+    """Fault during which no client gets an answer. It lasts until the client that sent the request
+    `target` has given up, or at most until `ends_at`.
 
     A Redis client first runs into its timeout, and then its retries are refused.
     """
@@ -80,8 +90,12 @@ class Outage(Window):
 
 
 class ReadOutage(Outage):
-    """An outage for a native request without a session. That may be a repetition whose answer the
-    client has just got, so only its site is cut off until a client is seen to wait there."""
+    """Outage that is triggered by a native request without a session, such as a read.
+
+    The request may be a retry whose answer the client has just received, so the client may not be
+    waiting at all. Therefore only requests with the same operation and key prefix are dropped at
+    first. The full outage begins once several of them have shown that a client is waiting.
+    """
 
     def __init__(self, cause: str, ends_at: float, target: Request) -> None:
         super().__init__(cause, ends_at)
@@ -101,7 +115,8 @@ class ReadOutage(Outage):
 
 
 class LeaseExpiry(Window):
-    """Lasts until leases that are not renewed have expired, and other clients could take over."""
+    """Fault that lasts until the leases in `expiring`, which are not being renewed, have expired
+    and other clients have had time to take over their locks."""
 
     def __init__(self, cause: str, expiring: Sequence[Lease], now: float) -> None:
         super().__init__(cause, now)
@@ -111,13 +126,18 @@ class LeaseExpiry(Window):
             lease.cause = cause
 
     def on_store_recovered(self, now: float) -> None:
-        """Wait anew, since leases do not expire without a leader."""
+        """Restart the wait for the expiry, because leases do not expire while the store has no
+        leader."""
         self.ends_at = now + max(lease.ttl for lease in self.expiring) + TAKEOVER_SECONDS
 
 
 class LateWrite(LeaseExpiry):
-    """Holds back a write and the renewals of its sender's leases, as if only that thread were
-    paused. It ends early once other clients have written the same key a few times."""
+    """Fault that holds back a write, and the renewals of the writer's leases, until the leases
+    expire.
+
+    The effect is as if only the writing thread were paused. The fault ends early once other clients
+    have written the same key a few times.
+    """
 
     def __init__(
         self, target: Request, expiring: Sequence[Lease], leases: Leases, now: float

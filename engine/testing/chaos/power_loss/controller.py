@@ -46,7 +46,8 @@ __all__ = ["LibraryMissing", "Loss", "PowerLoss"]
 
 MAGIC = 0x31524557504E45
 DELETED_FILES_OFFSET, FOLDERS_OFFSET, REFUSAL_OFFSET = 512, 1536, 5632
-"""Offsets of the texts in the header; each text ends with a 0."""
+"""Offsets of three NUL-terminated texts in the journal's header: the folder for deleted files, the
+recorded folders, and the message about an unsupported operation."""
 SYNC_TARGETS = {"": 0, "files": 1, "folders": 2}
 MEMORY_FILESYSTEMS = {0x01021994: "tmpfs", 0x858458F6: "ramfs"}
 JOURNAL_LIMIT: int = 1 << 30
@@ -96,11 +97,14 @@ HEADER_FIELDS = [
 
 
 class PowerLoss(Closeable):
-    """Records a folder on a disk, and with `also` more folders of the same file system.
+    """Records the changes that processes make below a folder, so that `apply` can undo unsynced
+    ones.
 
-    `limit` is the maximum size of the journal between two losses; memory is used as it grows. With
-    `mappings`, programs may map files for writing: a mapping counts as a write of the whole file,
-    which no sync makes durable. Equal seeds and journals give equal losses. For one thread.
+    The folder must be on a disk. `also` names more folders of the same file system to record.
+    `limit` is the maximum size of the journal between two power losses; memory is used only as the
+    journal grows. With `mappings`, programs may map files for writing: a mapping counts as a write
+    of the whole file, which no sync makes durable. Equal seeds and journals give equal losses. Not
+    thread-safe.
     """
 
     def __init__(
@@ -219,10 +223,10 @@ class PowerLoss(Closeable):
     def fail_sync(
         self, *, skip: int = 0, times: int = -1, only: str = "", error: int = errno.EIO
     ) -> None:
-        """After `skip` more syncs, let `times` of them fail (-1: all); `only` of `files` or
-        `folders`.
+        """Let `skip` more syncs succeed, and then make `times` syncs fail with `error` (-1: all).
 
-        Later syncs succeed, but do not make the data of a failed sync durable.
+        `only` can be "files" or "folders", to affect only the syncs of those. Later syncs succeed,
+        but do not make the data of a failed sync durable.
         """
         if only not in SYNC_TARGETS:
             raise UsageError(f"Unknown kind of syncs {only!r}: use files or folders.")
@@ -239,7 +243,8 @@ class PowerLoss(Closeable):
         self._set(write_left=after)
 
     def shorten_writes(self) -> None:
-        """Let every write of two bytes or more write only a part of them."""
+        """Make every write of two or more bytes a short write, which stores only a part of its
+        data."""
         self._set(shorten=self._rng.getrandbits(62) | 1)
 
     def fail_stderr(self, error: int = errno.ENOSPC) -> None:

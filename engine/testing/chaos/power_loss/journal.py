@@ -6,15 +6,15 @@ The rules are the guarantees of a journalling file system, and no more:
 
 * A successful sync of a file keeps everything written to it before, and its size; a sync of a
   folder keeps its names. A sync that was in progress when the process died guarantees nothing.
-* After a failed sync of a file, the system considers its data written, so later syncs do not keep
-  it. But a page (4096 bytes) that is written again is written as a whole. After a failed sync of a
+* After a failed sync of a file, the kernel marks its pages clean, so later syncs do not keep them.
+  But a page (4096 bytes) that is written again is written as a whole. After a failed sync of a
   folder the journal is broken: no later sync keeps its names.
-* Of changes without a sync: names are lost from the end, because they are in one journal; a file
-  can have any of its sizes, and each sector (512 bytes) any of its versions. There is no order
-  between files. A truncation is in the same journal as the size, so both are lost or neither.
-* A rename between folders is kept if one of the two folders was synced, together with everything
-  that happened in both before; and the target folder exists. No other name is kept by the sync of
-  another folder.
+* Unsynced changes of names are lost newest first, because they are in one journal. An unsynced file
+  can have any of its former sizes, and each sector (512 bytes) any of its versions. There is no
+  order between files. A truncation is in the same journal as the size, so both are lost or neither.
+* A rename between folders is kept if one of the two folders was synced, together with all earlier
+  changes in both folders and the creation of the target folder. No other name is kept by the sync
+  of another folder.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ WRITE, CUT, CREATE, LINK, UNLINK, RENAME, MKDIR, RMDIR, SYNC = range(1, 10)
 BEGUN, DONE, FAILED = range(3)
 
 Inode = tuple[int, int]
-"""An inode number, and how many files had that number before."""
+"""Identity of a file: its inode number, and a generation that tells apart files that reuse the
+number."""
 
 
 class JournalEntry(Record):
@@ -56,7 +57,8 @@ class JournalEntry(Record):
 
 
 class NameChange:
-    """A change of names; a sync of one of the `folders` makes it durable."""
+    """A creation, link, rename or removal of a file or folder. A sync of one of `folders` makes it
+    durable."""
 
     __slots__ = ("entry", "folders", "kept", "node")
 
@@ -82,7 +84,7 @@ def read_journal(journal: memoryview) -> Iterable[JournalEntry]:
 
 
 class Durability:
-    """The changes of a journal, of which those that syncs have made durable are `kept`."""
+    """Works out which changes in a journal were made durable by syncs, and marks them as `kept`."""
 
     def __init__(self, folders: Iterable[int] = ()) -> None:
         self._generations = defaultdict(int, dict.fromkeys(folders, 0))
@@ -92,11 +94,13 @@ class Durability:
         self._failed_syncs: set[Inode] = set()
 
     def node(self, number: int) -> Inode:
-        """Return the file that has an inode number now."""
+        """Return the identity (inode number, generation) of the file that currently has this inode
+        number."""
         return number, self._generations[number]
 
     def add(self, entry: JournalEntry) -> None:
-        """Take the next record; a change of names must have been made."""
+        """Process the next record of the journal. A change of names may be passed only if it really
+        took place."""
         if entry.kind in (WRITE, CUT):
             change = FileChange(
                 entry.journal_offset, entry.offset, entry.length, entry.old_size, entry.old_data
@@ -140,7 +144,8 @@ class Durability:
         self.names.append(NameChange(entry, self.node(entry.node), folders))
 
     def find_durable_names(self) -> None:
-        """Mark the durable name changes, newest first, because each one needs earlier ones."""
+        """Mark the name changes that are durable as `kept`. They are visited newest first, because
+        a durable change makes the earlier ones that it depends on durable too."""
         marks = dict(self._synced_until)
         needed: set[Inode] = set()
         for name in reversed(self.names):

@@ -1,7 +1,7 @@
 """Decides what a power loss destroys: reads the journal of a dead process and undoes changes.
 
 This module never writes a byte that the program did not write: it restores parts of files and names
-to an earlier state, newest change first. `journal` has the rules.
+to an earlier state, newest change first. The module `journal` describes which changes are durable.
 """
 
 from __future__ import annotations
@@ -63,9 +63,10 @@ class Loss(Record):
 
 
 class Rollback(Closeable):
-    """Rollback of one power loss.
+    """Undoes the unsynced changes in a journal, to simulate one power loss.
 
-    `folders` are recorded, and `deleted_files` has copies of the files that were removed there.
+    `folders` are the recorded folders. The folder `deleted_files` has copies of the files that were
+    removed from them.
     """
 
     def __init__(
@@ -106,8 +107,8 @@ class Rollback(Closeable):
                     self._files[entry.inode()] = entry.path
 
     def _complete_interrupted(self, entry: JournalEntry) -> JournalEntry | None:
-        """Return the complete entry if a change in progress at the process's death was made, or
-        None."""
+        """Find out from the file system whether a name change that the kill interrupted took place.
+        Return its completed entry if it did, or else None."""
         try:
             stats = os.lstat(entry.path)
         except FileNotFoundError:

@@ -49,15 +49,20 @@ class FileChange:
         self.truncates = self.kept = self.sync_failed = False
 
     def sectors(self, unit: int = SECTOR_BYTES) -> range:
-        """Return the numbers of the sectors that it touches."""
+        """Return the numbers of the sectors, or other blocks of `unit` bytes, that the change
+        touches."""
         if not self.length:
             return range(0)
         return range(self.offset // unit, -(-(self.offset + self.length) // unit))
 
 
 class LossPlan:
-    """The lost changes: all from `bound` of the journal on, or, with `rng`, those of single
-    sectors. With `written`, the size and these sectors are the newest, all others the oldest."""
+    """Specifies which unsynced changes of a file a power loss destroys.
+
+    By default, all changes from the journal offset `bound` on are lost. With `rng`, the file's size
+    and the version of each sector are drawn at random. With `written`, the size and the sectors
+    with these numbers are up to date, and all other sectors lose their unsynced changes.
+    """
 
     def __init__(
         self, bound: int, rng: Random | None, written: Container[int] | None = None
@@ -66,14 +71,15 @@ class LossPlan:
 
 
 class RestoreTotals:
-    """Totals over all restored files."""
+    """Numbers of changes that a power loss kept, tore and lost, of lost bytes, and of files whose
+    size it changed."""
 
     def __init__(self) -> None:
         self.kept = self.torn = self.lost = self.bytes_lost = self.sizes = 0
 
 
 class _SectorVersions:
-    """Chooses the version of each sector of a file."""
+    """Chooses which version of each sector of a file survives a power loss."""
 
     def __init__(self, changes: Sequence[FileChange], plan: LossPlan) -> None:
         self._changes, self._rng, self._written = changes, plan.rng, plan.written
@@ -114,7 +120,8 @@ class _SectorVersions:
                     self._touched[sector].append(number)
 
     def version_of(self, sector: int) -> int:
-        """Return the version of a sector; newer changes are undone there."""
+        """Return the number of the last change that survives in a sector. Newer changes are undone
+        there."""
         if sector not in self._chosen:
             self._chosen[sector] = self._choose(sector)
         return self._chosen[sector]
@@ -146,8 +153,12 @@ def restore(
     plan: LossPlan,
     total: RestoreTotals,
 ) -> int:
-    """Give a file of `now` bytes the contents that it has after the loss, and return its size.
-    `undo` writes back the data that a range had before a change."""
+    """Roll a file back to its contents after a power loss, and return the size that it must be cut
+    to.
+
+    `now` is the file's current size. `undo(change, start, end)` must write back the data that this
+    range had before the change. The effects are added to `total`.
+    """
     versions = _SectorVersions(changes, plan)
     size = now if versions.size == len(changes) else changes[versions.size].old_size
     for number in range(len(changes), 0, -1):
@@ -173,7 +184,7 @@ def restore(
 def _lost_ranges(
     change: FileChange, number: int, versions: _SectorVersions
 ) -> Iterator[tuple[int, int]]:
-    """Yield (begin, end) of the bytes that the change touched and that are older after the loss."""
+    """Yield (begin, end) of each range of bytes in which the power loss undoes this change."""
     last = change.offset + change.length
     if versions.uniform or change.truncates:  # a truncation is lost together with its size
         if change.length and number > versions.size:

@@ -42,10 +42,11 @@ RESPONSE_SECONDS = 30.0
 """A proxy that does not respond for this long is broken."""
 EXIT_SECONDS = 5.0
 POLL_SECONDS = 0.02
-"""Limit of one wait, because another thread may have received the event meanwhile."""
+"""Longest single wait for an event from the proxy. It is short because another thread may have read
+the event meanwhile."""
 NAME_BYTES_MAX = 80
 PACKET_MAX = 1 << 18
-"""No longer a limit; release 0.1 made the name public."""
+"""Unused. It exists because release 0.1 made the name public."""
 EVENTS_PER_RESPONSE = 200
 
 
@@ -127,7 +128,7 @@ class Proxy(Closeable):
         self._send_command("cut", source, destination, direction)
 
     def heal(self, source: str = "*", destination: str = "*") -> None:
-        """End cuts, and the silence after a dropped reply."""
+        """Restore the links that were blocked by `cut` or by `drop_reply`."""
         self._send_command("heal", source, destination)
 
     def delay(self, source: str, destination: str, direction: str, seconds: float) -> None:
@@ -148,8 +149,8 @@ class Proxy(Closeable):
 
         The first reply after the request counts as its reply, so no other request should be
         pending. If the destination exits before it replies, the next request is used instead. The
-        link stays blocked until `hide_exit_seconds` after the destination exits, which is when the
-        source notices the exit, or until `heal`.
+        link stays blocked until `heal`, or until `hide_exit_seconds` after the destination exits.
+        Only then does the source notice the exit.
         """
         self._send_command("drop_reply", source, destination, _nanos(hide_exit_seconds))
 
@@ -170,25 +171,29 @@ class Proxy(Closeable):
     # --- clients of a user ----------------------------------------------------------------------
 
     def serve_native_clients(self, replica: str, address: str, target: str) -> None:
-        """Listen at the ipc `address` by which clients know a replica that listens at `target`."""
+        """Accept native clients at the ipc `address`, and relay them to the replica that listens at
+        `target`."""
         path = address.removeprefix("ipc://")
         self._send_command("client_port", NATIVE_CLIENTS, replica, target, path)
 
     def serve_redis_clients(self, replica: str, port: int) -> int:
-        """Return a port at 127.0.0.1 that leads to the Redis port of a replica."""
+        """Open a port on 127.0.0.1 that relays Redis clients to a replica's `port`, and return its
+        number."""
         target = f"tcp://127.0.0.1:{port}"
         return int(self._send_command("client_port", REDIS_CLIENTS, replica, target, ""))
 
     def exempt_replica(self, replica: str, pid: int) -> None:
-        """Keep the faults of clients from the connections of a replica."""
+        """Register the process ID of a replica, so that the faults for clients spare the
+        connections that this replica opens."""
         self._send_command("replica_pid", replica, pid)
 
     def clients(self, command: str, *arguments: Any) -> Any:
-        """Run a command of `engine.testing.chaos.client_faults.injector.Injector`."""
+        """Call a method of the proxy's `client_faults.injector.Injector`, and return its result."""
         return self._send_command("clients", command, *arguments)
 
     def client_events(self, first: int = 0) -> list[ClientEvent]:
-        """Return the faults and errors of clients from this index on."""
+        """Return the log of the faults injected into clients and of their errors, starting at entry
+        `first`."""
         events: list[ClientEvent] = []
         while page := self.clients("events_from", first + len(events), EVENTS_PER_RESPONSE):
             events += map(ClientEvent._make, page)

@@ -1,4 +1,5 @@
-"""Joins the proxy's connections of a user's program to the injector of their faults."""
+"""Passes the proxy's connections from a user's program to the `Injector`, which injects their
+faults."""
 
 from __future__ import annotations
 
@@ -18,8 +19,11 @@ from engine.testing.chaos.proxy.zmtp import Message
 
 
 class ClientPorts:
-    """The connections of clients. Replicas forward Redis commands to each other at the same
-    sockets; `replica_pids` exempts those connections."""
+    """Adapter between the proxy's client connections and the fault injector.
+
+    Replicas connect to the same sockets as clients, to forward Redis commands to each other.
+    Connections from the processes in `replica_pids` therefore get no faults.
+    """
 
     def __init__(self, seed: int) -> None:
         self.replica_pids: dict[str, int] = {}
@@ -46,7 +50,8 @@ class ClientPorts:
         self._clients[connection], self._connections[client] = client, connection
 
     def take(self, connection: ProxiedConnection, direction: int, message: Message) -> bool:
-        """Pass a message to the injector if it is a client's; return whether it is."""
+        """Pass a message to the injector if it is on a client's connection, and return whether it
+        was passed."""
         client = self._clients.get(connection)
         if client is None or (not client.is_redis and client.peer in self.replica_pids.values()):
             return False
@@ -61,7 +66,8 @@ class ClientPorts:
             self.injector.on_closed(client, by_client=connection.endpoints[REQUEST].closed)
 
     def output(self) -> Iterator[tuple[ProxiedConnection, int, bytes | None]]:
-        """Yield the injector's outbox, as far as the connections are open."""
+        """Empty the injector's outbox, and yield (connection, direction, bytes) for the connections
+        that are still open. None in place of the bytes asks for a reset."""
         self.injector.advance(monotonic())
         while self.injector.outbox:
             client, direction, raw = self.injector.outbox.popleft()

@@ -24,7 +24,8 @@ from engine.testing.chaos.proxy.zmtp import Splitter
 READ_BYTES = 1 << 18
 """Maximum number of bytes read at a time."""
 BUFFERED_BYTES_MAX = 32 << 20
-"""Maximum of buffered bytes per direction, including delayed ones; then the sender is not read."""
+"""Maximum number of buffered bytes per direction, including delayed ones. At this limit the proxy
+stops reading from the sender."""
 BUFFERS_PER_WRITE_MAX = 64
 
 _RESET = struct.pack("ii", 1, 0)
@@ -34,8 +35,8 @@ _RESET = struct.pack("ii", 1, 0)
 class ConnectionState(enum.Enum):
     """State of a proxied connection.
 
-    WAITING: for the heal of a cut, or for a pause after a refused connection. DIALING: until the
-    destination accepts.
+    In WAITING, the proxy waits for a cut to heal, or lets a moment pass before it closes a
+    connection that the destination refused. In DIALING, it waits for the destination to accept.
     """
 
     WAITING = 0
@@ -80,7 +81,8 @@ class Endpoint:
 
 
 class ProxiedConnection:
-    """A connection of a link."""
+    """One relayed connection: the socket to the source and, once connected, that to the
+    destination."""
 
     def __init__(self, number: int, link: Link, near: socket.socket) -> None:
         self.number, self.link = number, link
@@ -89,7 +91,7 @@ class ProxiedConnection:
         self.held_setup: tuple[list[bytes], list[bytes]] = ([], [])
         """Connection setup data that arrived while its direction was blocked, by direction."""
         self.was_cut = [False, False]
-        """True, by direction, if the message that is arriving began during a cut."""
+        """For each direction, whether the partly received message began to arrive during a cut."""
         self.handshake_lost = False
         """True if a message of the endpoints' handshake was dropped."""
         self._delayed = [0, 0]
@@ -123,8 +125,8 @@ class ProxiedConnection:
         return True
 
     def finish_connect(self) -> bool:
-        """Check the result of the connection attempt; False, and back to waiting, if it was
-        refused."""
+        """Return whether the destination accepted the connection. If it refused, go back to
+        WAITING."""
         destination = self.endpoints[REPLY].sock
         if destination.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
             destination.close()

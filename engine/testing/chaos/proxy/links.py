@@ -30,10 +30,11 @@ KEEP_ALIVE_KIND = 7
 KIND_OFFSET = 5
 
 NATIVE_CLIENTS, REDIS_CLIENTS = CLIENT_SOURCES = "native clients", "Redis clients"
-"""Sources of the links that a user's program connects to. No rule applies to them."""
+"""Source names of the links that a user's program connects to. Rules such as cuts and delays do not
+apply to these links."""
 
 UNCOUNTED = -1
-"""Size of a message that is not counted."""
+"""Value that replaces the size of a handshake message, to keep the message out of the counters."""
 
 
 class Counts(Record):
@@ -123,9 +124,10 @@ class Link:
         self.message_faults = NO_FAULTS
         self.refuses_connections = False
         self.is_silent = False
-        """True if the link is blocked, and hides closed connections, because a reply was dropped.
+        """True while the link is blocked because `drop_reply` has dropped a reply.
 
-        It stays so until `hide_exit_for` after the destination's exit.
+        Closed connections are hidden from the source meanwhile. The block ends `hide_exit_for`
+        after the destination exits.
         """
         self.hide_exit_for: Nanos = 0
         self.replies_dropped = 0
@@ -144,7 +146,8 @@ class Link:
     def decide(
         self, direction: int, message: Message, connection: int, *, was_cut: bool = False
     ) -> Decision:
-        """Decide what happens to a message; `was_cut`: a part of it arrived during a cut."""
+        """Decide whether a message is lost, delayed or duplicated, and count it. `was_cut` means
+        that a part of it arrived during a cut."""
         kind, size = kind_and_size(message)
         state = self.directions[direction]
         lost = was_cut or self.is_blocked(direction)
@@ -178,8 +181,8 @@ class Link:
         self._drop_armed, self._awaited_connection, self.hide_exit_for = True, None, hide_exit_for
 
     def on_connection_closed(self, connection: int) -> None:
-        """Handle a closed connection. If the reply to be dropped was pending there, use the next
-        request."""
+        """Handle a closed connection. If the reply that was to be dropped was pending on it, drop
+        the reply to the next request instead."""
         if self._awaited_connection == connection:
             self._drop_armed, self._awaited_connection = True, None
 

@@ -14,7 +14,8 @@ _STRINGS = b"$=!"
 
 
 class RespSplitter:
-    """Converts received bytes to messages, as `zmtp.Splitter` does."""
+    """Splits the bytes of a Redis connection into whole messages, with the interface of
+    `zmtp.Splitter`."""
 
     malformed = ""
 
@@ -46,7 +47,7 @@ class RespSplitter:
 
 
 def leading_words(raw: bytes) -> list[bytes]:
-    """Return the words of a command, or the strings with which an array begins."""
+    """Return the bulk strings at the start of a RESP array, or the words of an inline command."""
     if not (head := _SIZED.match(raw)):
         return raw.split()
     words, at = [], head.end()

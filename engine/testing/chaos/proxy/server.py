@@ -65,7 +65,8 @@ Clients of a dead server would otherwise reconnect 250 times a second each, beca
 down only if no connection is accepted.
 """
 WINDOW_POLL_SECONDS = 0.05
-"""Interval of the checks whether a fault of clients is over."""
+"""Interval at which the proxy checks whether a lasting fault of clients, such as an outage, has
+ended."""
 
 LogRow = tuple[Nanos, str, str, str, tuple[Nanos, ...]]
 
@@ -310,7 +311,8 @@ class ProxyServer:
     # --- cuts ------------------------------------------------------------------------------------
 
     def _drain(self, link: Link) -> None:
-        """Read, and so lose, all that was sent during a cut, before the cut is healed."""
+        """Read and discard everything that was sent while a link was blocked. Call it before the
+        link is healed."""
         for connection in list(self._link_connections[link.number]):
             for direction in (REQUEST, REPLY):
                 if connection.state is not ConnectionState.OPEN or not link.is_blocked(direction):
@@ -330,7 +332,8 @@ class ProxyServer:
             self._flush_or_close(connection)
 
     def _end_silence(self, link: Link, dropped_count: int) -> None:
-        """End the silence after a dropped reply, unless a newer one has begun."""
+        """Unblock a link that was blocked by a dropped reply, unless another reply has been dropped
+        since."""
         if link.is_silent and link.replies_dropped == dropped_count:
             self._drain(link)
             link.is_silent = False
@@ -399,7 +402,8 @@ class ProxyServer:
         return f"ipc://{path}"
 
     def _create_client_port(self, source: str, destination: str, target: str, path: str) -> int:
-        """Listen for native clients at a path, or for Redis clients at the returned port."""
+        """Listen for a user's clients: native ones at `path`, or Redis ones at a free TCP port.
+        Return that port, or 0 for native clients."""
         from engine.testing.chaos.proxy.client_ports import ClientPorts
 
         self._client_ports = self._client_ports or ClientPorts(self._seed)
@@ -435,7 +439,8 @@ class ProxyServer:
 def main() -> None:
     """Run `python -m engine.testing.chaos.proxy.server CHANNEL HARNESS SEED`.
 
-    The arguments are a descriptor, a process ID and a number.
+    The arguments are the descriptor of the control socket, the ID of the process that the proxy
+    must not outlive, and the seed of the faults.
     """
     import shutil
 

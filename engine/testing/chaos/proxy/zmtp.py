@@ -60,8 +60,8 @@ Item = Setup | Command | Message
 
 
 class Splitter:
-    """Converts received bytes to items; after an error, which `malformed` has, there are no
-    more."""
+    """Splits the bytes of a ZeroMQ connection into setup data, commands and messages. After invalid
+    input, `malformed` describes the error and nothing more is returned."""
 
     def __init__(self) -> None:
         self.malformed = ""
