@@ -1,4 +1,4 @@
-"""The input of one check, and its copy in the folder of evidence."""
+"""The input of one check in a crash test: the files, output and exit code that the program left."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ class CheckInput(Record):
     exit_code: int = KILLED
 
     def save(self, folder: str, number: int) -> str:
-        """Write the state and the output to new names in a folder, and return the state's path."""
+        """Write the files to a new subfolder `crash-NUMBER` of `folder`, and the program's stdout
+        and stderr beside it. Return the subfolder's path."""
         path = first = os.path.normpath(f"{folder}/crash-{number}")
         endings, copies = ("", ".stdout", ".stderr"), 1
         while any(os.path.lexists(path + ending) for ending in endings):

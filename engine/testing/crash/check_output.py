@@ -1,4 +1,4 @@
-"""The output of a failed check: the part that is kept, and the lines that give its reason."""
+"""Shortens the output of a failed check, and picks the lines that explain the failure."""
 
 from __future__ import annotations
 
@@ -7,12 +7,13 @@ import re
 from typing import BinaryIO
 
 END_BYTES = 4096
-"""Bytes that are kept of each end of an output."""
+"""Number of bytes that are kept from the start, and from the end, of a long output."""
 LINES_SHOWN, LINE_LENGTH = 4, 300
 GAP = " ..."
 TRACEBACK = "Traceback (most recent call last):\n"
 IGNORED_EXCEPTION = rf"(?m)^Exception ignored .*\n{re.escape(TRACEBACK)}( .*\n)*.*\n?"
-"""Python prints this for an error in `__del__` or `atexit`, which does not fail the check."""
+"""Pattern of the traceback that Python prints for an error in `__del__` or `atexit`. Such an error
+does not fail the check, so it is not shown as the reason."""
 STACK = (
     r"\s+at .*(:\d+|\))( \{)?$"  # JavaScript, Java
     r"|\s+from \S+:\d+:in "  # Ruby
@@ -23,7 +24,8 @@ ERROR = r"[\w.$]*(Error|Exception)\b|panic: |thread .* panicked|\S+:\d+:in "
 
 
 def read_ends(output: BinaryIO) -> str:
-    """Return an output without its middle, if it is long. A reason may be at either end."""
+    """Return the text of an output file. If it is long, keep only its start and its end, since the
+    reason for a failure may be at either."""
     size = output.seek(0, os.SEEK_END)
     output.seek(0)
     if size <= 2 * END_BYTES:
@@ -36,7 +38,8 @@ def read_ends(output: BinaryIO) -> str:
 
 
 def reason_lines(output: str) -> list[str]:
-    """Return the error of a stack trace, or else the first and the last lines of an output."""
+    """Return the lines of an output that best explain a failure: the error message of a stack
+    trace, or else the first and the last lines."""
     output = re.sub(IGNORED_EXCEPTION, "", output) or output
     if TRACEBACK in output:
         return _python_exception(_lines(output.rpartition(TRACEBACK)[2]))
@@ -55,6 +58,6 @@ def _lines(text: str) -> list[str]:
 
 def _python_exception(traceback: list[str]) -> list[str]:
     start = next((i for i, line in enumerate(traceback) if not line.startswith(" ")), 0)
-    if traceback[start:] == ["AssertionError"]:  # only its place says anything
+    if traceback[start:] == ["AssertionError"]:  # without a message, show the failed line
         return [line.strip() for line in traceback if line.strip(" ^~")][-3:]
     return traceback[start : start + LINES_SHOWN]

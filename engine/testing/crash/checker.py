@@ -1,4 +1,8 @@
-"""Runs the check, or else the program, in the states of a crash test."""
+"""Runs the user's check in each state that a crash can leave.
+
+If the user gave no check, the program itself runs again, and its result is compared with that of a
+run without a crash.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +17,16 @@ from engine.testing.crash.sandbox_pool import Request, SandboxPool
 from engine.testing.crash.tree import State, Tree, Undecided
 
 TIMEOUT_SECONDS, TIMEOUT_FACTOR = 30, 20
-"""A check hangs after these seconds, plus this multiple of its time without a crash."""
+"""A check counts as hung after `TIMEOUT_SECONDS` plus `TIMEOUT_FACTOR` times its duration without a
+crash."""
 SLOW_SECONDS, SLOW_FACTOR = 3, 5
-"""Beside other checks, it is stopped this early, and gets the whole timeout when it runs alone."""
+"""A check that runs in parallel with others is stopped after `SLOW_SECONDS` plus `SLOW_FACTOR`
+times its usual duration. It is then repeated alone, with the full timeout."""
 
 
 class Checker:
-    """The checks of one test. Call `calibrate` before the others. Methods raise Undecided."""
+    """Runs the checks of one crash test in a pool of sandboxes. Call `calibrate` first. Methods
+    raise Undecided if no verdict is possible."""
 
     def __init__(self, report: CrashReport, tree: Tree, pool: SandboxPool) -> None:
         self._report, self._settings, self._tree, self._pool = report, report.settings, tree, pool
@@ -29,7 +36,12 @@ class Checker:
         """True once a check has timed out while it ran alone, which ends the test."""
 
     def calibrate(self, first: CheckInput, last: CheckInput) -> None:
-        """Check the folder before and after the run: a failure there is not one of a crash."""
+        """Run the check on the folder as it is before and after a run without a crash, and derive
+        the timeouts from its duration.
+
+        Raises Undecided if the check fails there, since its failures could then not be blamed on a
+        crash.
+        """
         ends = first, last
         if not self._settings.check:
             self._pool.share("expect", self._packed(last.state))
@@ -61,8 +73,12 @@ class Checker:
     def check_all(
         self, inputs: Iterable[tuple[int, CheckInput]]
     ) -> Iterator[tuple[int, CheckOutcome]]:
-        """Check numbered states side by side, until one hangs. A slow check may only be waiting for
-        another, so it is repeated alone, and a hang costs the whole timeout just once."""
+        """Check numbered states in parallel, and yield (number, outcome). Stop at the first check
+        that hangs.
+
+        A slow check may only be waiting for another one, so it is stopped early and repeated alone.
+        A real hang thus costs the full timeout only once.
+        """
         remaining, running, slow = iter(inputs), dict[int, CheckInput](), list[int]()
 
         def requests() -> Iterator[tuple[int, Request]]:
@@ -89,21 +105,22 @@ class Checker:
             slow.clear()
 
     def check_alone(self, one: CheckInput) -> CheckOutcome:
-        """Check a state where no other check can be in the way."""
+        """Check one state with the full timeout, while no other check runs."""
         outcome = CheckOutcome(*self._pool.call(*self._request(one, self.timeout)))
         self.has_hung |= outcome.exit_code is None
         return outcome
 
     def fails_again(self, one: CheckInput, outcome: CheckOutcome) -> bool:
-        """Return whether a failure is repeatable. A timeout has been seen alone already."""
+        """Repeat a failed check alone, and return whether it fails again. A check that timed out is
+        not repeated, because it has already run alone."""
         return outcome.exit_code is None or self.fails(self.check_alone(one))
 
     def looks_at(self, one: CheckInput, paths: Sequence[str]) -> bool:
-        """Return whether the check looks at one of these paths."""
+        """Run the check, and return whether it opens or inspects one of these paths."""
         return bool(self._pool.call("looks_at", self._message(one), self.timeout, paths))
 
     def go_one_at_a_time(self) -> bool:
-        """Run all further checks as `check_alone` does. Returns whether that is a change."""
+        """Stop running checks in parallel. Return whether they ran in parallel until now."""
         if self._pool.workers > 1:
             self._report.notes.append(
                 f"{self.subject} failed beside others and passed alone, so it ran one at a time"
@@ -112,8 +129,8 @@ class Checker:
         return before > 1
 
     def fails(self, outcome: CheckOutcome) -> bool:
-        """Return whether a check has failed because of the crash: it has timed out, or has failed
-        with another result than after the undisturbed run."""
+        """Return whether an outcome is a failure that the crash caused: the check timed out, or it
+        failed in a different way than after the run without a crash."""
         end, usual_end = ((one.exit_code, one.folder_digest) for one in (outcome, self.after))
         return outcome.has_failed and (end != usual_end or outcome.exit_code is None)
 
@@ -144,7 +161,8 @@ class Checker:
         return CheckInput(self._packed(one.state), printed, one.exit_code)
 
     def _packed(self, state: State) -> dict[str, Any]:
-        """Return a state for sending, with None for file contents that sandboxes already have."""
+        """Return a state as it is sent to a sandbox. The contents of unchanged files, which the
+        sandbox already has, are replaced by None."""
         known = self._tree.contents
         return {
             p: (n, of, None if data is known.get(n) else data) for p, (n, of, data) in state.items()

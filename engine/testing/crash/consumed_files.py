@@ -1,6 +1,8 @@
-"""Saves the files outside the folder that the program or the check moves, removes or overwrites.
+"""Backs up the files outside the tested folder that the program or the check moves, removes or
+overwrites.
 
-An importer consumes its input, and the test discards its result, so the data would be lost.
+For example, an importer may delete its input once it has stored it in the folder. The test discards
+its copy of the folder, so without a backup the user's data would be lost.
 """
 
 from __future__ import annotations
@@ -20,7 +22,11 @@ OVERWRITES, MOVES, REMOVES = "overwrites", "moves", "removes"
 
 
 class ConsumedFiles:
-    """Saves each path in a store once, unless the test has created it."""
+    """Backs up a file outside the tested folder just before a system call would destroy it.
+
+    The copies go to the folder `store`. Each path is saved once, and files that the test itself has
+    created are not saved.
+    """
 
     verbs = frozenset(
         ("open", "truncate", "allocate", "create", "mkdir", "link", "rename", "remove")
@@ -31,7 +37,8 @@ class ConsumedFiles:
         self._exempt = folder, os.path.dirname(store), "/proc", "/sys"
 
     def before(self, call: StoppedCall) -> None:
-        """Save the user's files that a call endangers. Raises Undecided."""
+        """Back up the files that a system call is about to overwrite, move or remove. Raises
+        Undecided if a copy cannot be made."""
         if call.verb == "open":
             flags = call.number("flags", os.O_CREAT | os.O_TRUNC)
             if _may_overwrite(flags):
@@ -62,7 +69,8 @@ class ConsumedFiles:
         return is_new
 
     def _mark_move(self, old: str, new: str) -> None:
-        """Link a new name to the saved copy of what is moved there, also after earlier moves."""
+        """Record that the file at `old` is being renamed to `new`, by linking the new name to the
+        file's backup. This also follows a file through several renames."""
         if self._mark_if_new(new) and (marked := self._nearest_mark(old)):
             copy, link = self._copy_of(marked), self._copy_of(new) + ORIGIN
             with suppress(FileNotFoundError):
@@ -73,7 +81,8 @@ class ConsumedFiles:
                 os.symlink(copy + old.removeprefix(marked), link)
 
     def _save(self, path: str, danger: str = OVERWRITES) -> None:
-        """Copy a file, unless it is marked. Before a removal, a hard link is enough."""
+        """Back up a file, unless it is already saved or was created by the test. If the file is
+        about to be removed, a hard link is enough."""
         if not self._is_outside(path) or not _is_endangered(path, danger):
             return
         copy = self._copy_of(path)
@@ -88,7 +97,8 @@ class ConsumedFiles:
                     if danger != OVERWRITES:
                         os.symlink(path, copy + MOVED)
                 elif danger != REMOVES and os.path.lexists(copy) and _is_same_file(path, copy):
-                    copy_to(path, f"{copy}.new")  # its removal has failed
+                    # The backup is a hard link from a removal that failed, so make it a real copy.
+                    copy_to(path, f"{copy}.new")
                     os.rename(f"{copy}.new", copy)
         except OSError as error:
             if os.path.lexists(path):  # else another check has removed it meanwhile
@@ -102,7 +112,8 @@ class ConsumedFiles:
         return not any(is_within(path, one) or is_within(one, path) for one in self._exempt)
 
     def _nearest_mark(self, path: str) -> str:
-        """Return the path or the nearest folder above it that is marked, or else ""."""
+        """Return the path, or its nearest parent folder, that is marked as saved or as created by
+        the test. Return "" if there is none."""
         while path != "/" and not os.path.lexists(self._copy_of(path) + MARK):
             path = os.path.dirname(path)
         return "" if path == "/" else path
@@ -112,7 +123,8 @@ class ConsumedFiles:
 
 
 class ConsumptionObserver(MountBorder):
-    """Observer of a run that is not recorded, which saves the files that it endangers."""
+    """Observer for a traced run that is not recorded, such as a check. It backs up the files
+    outside the tested folder that the run would destroy."""
 
     verbs = ConsumedFiles.verbs
 
@@ -133,8 +145,8 @@ def _is_endangered(path: str, danger: str) -> bool:
 
 
 def _may_overwrite(flags: int) -> bool:
-    """Return whether a descriptor with these flags can destroy data. Writes are not traced in a
-    check, so a file is saved when it is opened."""
+    """Return whether a file that is opened with these flags can lose data. The writes of a check
+    are not traced, so a file must be backed up when it is opened."""
     only_appends = flags & (os.O_ACCMODE | os.O_APPEND) == os.O_WRONLY | os.O_APPEND
     return bool(flags & os.O_TRUNC or (flags & os.O_ACCMODE and not only_appends))
 

@@ -16,7 +16,11 @@ ZERO_PAGE, ZERO_CHUNK = bytes(PAGE_BYTES), bytes(CHUNK_BYTES)
 
 
 class Contents:
-    """A sequence of bytes with a length, slices and equality. Only its creator may change it."""
+    """The bytes of a file, stored as pages of which those with only zeros are left out.
+
+    It supports `len`, slicing, equality and hashing. Objects are shared, so only the code that
+    created one may modify it.
+    """
 
     __slots__ = ("_hash", "pages", "size")
 
@@ -83,7 +87,8 @@ class Contents:
         return self.pages.get(offset, b"").ljust(min(PAGE_BYTES, self.size - offset), b"\0")
 
     def runs(self) -> Iterator[tuple[int, bytes]]:
-        """Yield (offset, data) for adjacent pages that are not all zeros, up to a chunk each."""
+        """Yield (offset, data) for each run of adjacent pages that are not all zeros. A run has at
+        most `CHUNK_BYTES`."""
         start, run = 0, list[bytes]()
         for offset in sorted(self.pages):
             if run and (offset != start + len(run) * PAGE_BYTES or offset - start == CHUNK_BYTES):
@@ -96,8 +101,8 @@ class Contents:
             yield start, b"".join(run)
 
     def changed_pages(self, fd: int, start: int, end: int) -> Iterator[tuple[int, Contents]]:
-        """Yield (offset, page) where a file has other data, in a range of whole pages or up to
-        the file's end."""
+        """Yield (offset, the file's page) for each page in which the file `fd` differs from these
+        contents. The range must consist of whole pages, or end at the end of the file."""
         for first, chunk in chain(data_chunks(fd, start, end), [(end, b"")]):
             for offset in sorted(self._offsets(start, first)):  # the file has zeros there
                 yield offset, Contents(min(PAGE_BYTES, end - offset))

@@ -1,10 +1,13 @@
-"""Chooses the crashes to try after each operation, and numbers their distinct states.
+"""Chooses the crashes to try after each file operation, and numbers the distinct states they leave.
 
-* A kill keeps all operations so far, or cuts the last write at a page boundary.
-* A power loss leaves one file, or all, without unsynced data; one file with only its first change,
-  or without its last; the last changes of names lost, or all; or everything unsynced lost.
-* A torn write leaves one file with its new size and old data, with only its last write, or with a
-  part of that; or a random choice of sectors.
+There are three kinds of crashes:
+
+* Kill: all operations so far are kept. The last write may be cut at a page boundary.
+* Power loss: one file loses all its unsynced changes, all but the first, or only the last. Or all
+  files lose their unsynced data. Or the latest unsynced changes of names are lost, or all of them.
+  Or everything that is unsynced is lost.
+* Torn write: one file has its new size but its old data, or only its last write, or only a part of
+  that write. Or a random choice of sectors is lost.
 """
 
 from __future__ import annotations
@@ -23,28 +26,35 @@ from engine.testing.crash.settings import KILL, POWER_LOSS, TORN, CrashSettings
 from engine.testing.crash.tree import FileOperation, State, Tree, counted, digest
 
 NEWEST = 4
-"""Unsynced files and names that get crashes of their own at a point, besides a random older one."""
+"""Number of the most recent unsynced files, and of unsynced name changes, whose loss is tried one
+by one after each operation. One random older one is tried too."""
 RANDOM_TEARS = 2
 CRASHES_PER_POINT_MAX = 53
 
 
 class Crash(Record):
-    """A crash after `point` operations, when the program had printed so many bytes."""
+    """A simulated crash after the first `point` operations of the recording.
+
+    `printed` has the numbers of bytes that the program had written to stdout and stderr by then.
+    `effect` describes what was lost.
+    """
 
     point: int
     printed: tuple[int, int]
     kind: str
     effect: str = ""
     node: int = 0
-    """The file that alone has lost data."""
+    """ID of the file that lost data, if the crash affects just one file; otherwise 0."""
     lost_from: int = 0
-    """The first unsynced operation on that file; or, if only names are lost, the first lost one."""
+    """Number of the first unsynced operation on the file `node`. If the crash loses only changes of
+    names, it is the number of the first lost one."""
     damaged: int = 0
-    """The operation on that file which is torn, or is the first lost one."""
+    """Number of the first operation on the file `node` that the crash tears or loses."""
 
     @property
     def cuts_write(self) -> bool:
-        """Return whether it is a kill during operation `point`, instead of after it."""
+        """Return whether the crash is a kill in the middle of the write `point`, instead of after
+        it."""
         return self.kind == KILL and bool(self.node)
 
 
@@ -60,8 +70,8 @@ class _FileLoss(Record):
 
 
 def site_of(operation: FileOperation) -> tuple[str, int]:
-    """Return the call site of an operation: its source file and line. Without a known file, the
-    program's name and the pattern of the path take its place."""
+    """Return the source file and line that made an operation. If the source is unknown, the
+    program's name and the pattern of the changed path are used in place of the file."""
     source = operation.source
     return source.file or f"{source.program} {pattern_of(operation.path)}", source.line
 
@@ -71,7 +81,10 @@ def pattern_of(path: str) -> str:
 
 
 class CrashStates:
-    """The states of a recording. Equal recordings and settings give equal numbers."""
+    """Enumerates the states in which crashes can leave the folder of a recorded run.
+
+    The states are numbered, and the same recording and settings always give the same numbers.
+    """
 
     def __init__(
         self,
@@ -85,9 +98,10 @@ class CrashStates:
         self.first = Crash(0, (0, 0), KILL)
         self.last = Crash(len(operations), printed, KILL)
         self.numbers: dict[Crash, int] = {}
-        """The number of the state of each crash so far."""
+        """For each crash that has been generated so far, the number of the state that it leaves."""
         self.digests: dict[int, int] = {}
-        """The digest of the folder in each state so far."""
+        """Hash of the folder's contents for each state that has been generated so far, by state
+        number."""
         self.is_complete = False
 
     def distinct(self) -> Iterator[tuple[int, Crash, State]]:
@@ -105,8 +119,13 @@ class CrashStates:
                 yield number, crash, state
 
     def _candidates(self) -> Iterator[tuple[Crash, State]]:
-        """Yield crashes in rounds of as many points as will probably fit, since a replay only goes
-        forward. Kills are few, so if a sample may be needed, they get a wider round first."""
+        """Yield crashes and their states, starting with the operations that matter most for a
+        sample.
+
+        A replay can only go forward, so the operations are taken in batches, each about as large as
+        the limit of states still allows. Kills yield few states per operation. So if the limit may
+        be reached, a larger batch with only kills comes first.
+        """
         limit, only = self._settings.max_states, self._settings.only
         points, visited = self._points_by_priority()[: 2 * limit], 0
         if len(points) * CRASHES_PER_POINT_MAX > limit:
@@ -131,8 +150,13 @@ class CrashStates:
         return next(state for one, state in crashes if one == crash)
 
     def _points_by_priority(self) -> list[int]:
-        """Return all crash points in the order for sampling. The call sites take turns, and so do
-        the variants of each, rare ones first, so that a small sample has the unusual operations."""
+        """Return the numbers of all operations after which a crash can happen, in the order for
+        sampling.
+
+        The source lines that made the operations take turns. Within a line, the contexts of an
+        operation (such as the preceding verb) take turns too, rare ones first. So even a small
+        sample includes the unusual operations.
+        """
         rng = Random(self._settings.seed)
         sites = defaultdict[object, dict[object, list[int]]](dict)
         last_verb, last_verb_of = "", dict[int, str]()

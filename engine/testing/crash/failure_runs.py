@@ -1,6 +1,7 @@
-"""Runs the program again for each failed call or signal, and checks what it leaves.
+"""Runs the program again once for each injected error or signal, and checks the files that it
+leaves.
 
-The runs take turns, since the program may use a port or files outside the folder.
+The runs are made one at a time, since the program may use a port or files outside the folder.
 """
 
 from __future__ import annotations
@@ -30,12 +31,14 @@ from engine.testing.crash.settings import FAILURE_KINDS, KILL, SHORT_WRITE
 from engine.testing.crash.tree import Tree, Undecided, counted, differences
 
 WAIT_SECONDS, WAIT_FACTOR = 10, 3
-"""The program is killed after these seconds, plus this multiple of its undisturbed time."""
+"""A run with an injected failure is killed after `WAIT_SECONDS` plus `WAIT_FACTOR` times the
+program's usual duration."""
 BE_REPEATABLE = "let it depend only on the folder, and on inputs that it can read again"
 
 
 class FailureRun(Record):
-    """A run that has met its failure at an operation of the recording, and its check."""
+    """Result of one run in which an error or signal was injected: the files that it left, and the
+    outcome of the check on them."""
 
     number: int
     injection: Injection
@@ -46,11 +49,16 @@ class FailureRun(Record):
     problem: str
     """The reason why the state is wrong, or "" if it is right."""
     like_kill: int | None
-    """The point of the kill that it equals, if it failed without any further operation."""
+    """If the program failed without making any further file operation, the number of the operation
+    after which a kill leaves the same files. Otherwise None."""
 
 
 class FailureRuns:
-    """The runs of one test. Their states are numbered from `first_number`. Raises Undecided."""
+    """Plans and makes the runs of a crash test that inject an error or a signal (`--failures`).
+
+    The states that they leave are numbered from `first_number`. Methods raise Undecided if no
+    verdict is possible.
+    """
 
     def __init__(
         self,
@@ -83,7 +91,8 @@ class FailureRuns:
         self.plan = dict(enumerate(plan, first_number))
 
     def _control_run(self) -> RecordedRun:
-        """Run the program without a failure, so that only a failure can explain a later result."""
+        """Run the program once more without any injected failure, and require that it succeeds.
+        This shows that a later bad result is due to the failure, and not to running again."""
         timeout = self._checker.timeout_for(self._report.program_seconds)
         run = RecordedRun.of(self._pool.call("rerun", timeout, NO_INJECTION, ()))
         if run.outcome.exit_code is None:
@@ -98,8 +107,12 @@ class FailureRuns:
     def findings(
         self, known: list[CrashFinding], progress: Callable[[int], None]
     ) -> list[CrashFinding]:
-        """Make the runs, count them in the report, and return one finding for a cause and file.
-        A run that ends like a kill joins the `known` finding of that kill."""
+        """Make all planned runs, count them in the report, and return one finding per cause and
+        file.
+
+        If a run leaves the same files as a kill that already has a finding in `known`, it is added
+        to that finding.
+        """
         groups = {number: one.group for one in known for number in one.group.states}
         kills: dict[int | None, FailureGroup] = {
             crash.point: groups[number]
@@ -137,7 +150,8 @@ class FailureRuns:
         return list(found.values())
 
     def _runs(self) -> Iterator[FailureRun]:
-        """Yield the runs that have met their failure, and then note what they have left out."""
+        """Make the planned runs, and yield those in which the failure was really injected.
+        Afterwards add notes to the report about what was not tested."""
         report, started, hung = self._report, 0, set[str]()
         missed, hit = dict[Place, int](), set[Place]()
         for number, (point, injection) in self.plan.items():
@@ -174,13 +188,15 @@ class FailureRuns:
             )
 
     def run(self, number: int) -> FailureRun | None:
-        """Make one run of the plan, and check its state. Returns None if it missed its failure."""
+        """Make the planned run with this number, and check the files that it leaves. Return None if
+        the program never reached the call that should fail."""
         point, injection = self.plan[number]
         run = RecordedRun.of(self._pool.call("rerun", self._timeout, injection, [*self._stable]))
         if not run.hit:
             return None
         if self._places[point] != (place := place_of(injection.call, run.hit.source)):
-            point = next((n for n, one in self._places.items() if one == place), 0)  # by threads
+            # Threads have changed the order of the calls, so the failure hit another place.
+            point = next((n for n, one in self._places.items() if one == place), 0)
             if not point:
                 return None
         failure, code = injection.failure, run.outcome.exit_code

@@ -1,4 +1,5 @@
-"""Failed calls and signals: their kinds, where a run gets one, and the state that it leaves."""
+"""Errors and signals that `--failures` injects: their kinds, the order in which they are tried, and
+the files that a run leaves after one."""
 
 from __future__ import annotations
 
@@ -23,7 +24,8 @@ ANY_NAME = "*"
 
 
 class Failure(Record):
-    """A way to disturb an operation that has one of the `verbs`."""
+    """An error, a short write or a signal that can be injected into operations with one of the
+    `verbs`."""
 
     kind: str
     text: str
@@ -45,19 +47,22 @@ FAILURES = (
 )
 
 Call = tuple[str, str]
-"""A verb, and the pattern of its file's path, or `ANY_NAME` if that differs between runs."""
+"""Identifies a file operation across runs: its verb, and the pattern of its file's path. The
+pattern is `ANY_NAME` if the path differs between runs."""
 Place = tuple[Call, str, int]
-"""A call, and its source file and line. Without a known file, the program takes its place."""
+"""A place in the program at which a failure can be injected: a `Call`, its source file, and its
+line. If the source is unknown, the program's name replaces the file."""
 
 
 class Injection(Record):
-    """A failure for the operation that follows `earlier` others of the same call."""
+    """A failure and the operation to inject it into: the one that matches `call` after `earlier`
+    other operations have matched."""
 
     failure: Failure
     call: Call
     earlier: int
     size: int
-    """The bytes of that operation in the recording, if it is a write."""
+    """Number of bytes that the target operation wrote in the recording; 0 if it is not a write."""
 
     @classmethod
     def of(cls, message: Sequence[Any]) -> Injection:
@@ -65,11 +70,12 @@ class Injection(Record):
 
 
 NO_INJECTION = Injection(Failure("", "", ()), ("", ""), 0, 0)
-"""An injection that no call meets."""
+"""An injection that matches no system call, for a run without a failure."""
 
 
 class Hit(Record):
-    """The call that a failure has met, after `point` operations of its run."""
+    """The system call into which a failure was injected. `point` is the number of operations that
+    the run had made before it."""
 
     point: int
     node: int
@@ -77,7 +83,8 @@ class Hit(Record):
 
 
 def name_of(path: str, stable_names: Container[str]) -> str:
-    """Return the name by which another run recognises a file."""
+    """Return the name that identifies a file across runs: its path with all numbers replaced by 0.
+    Return `ANY_NAME` if that pattern is not in `stable_names`."""
     return pattern if (pattern := pattern_of(path)) in stable_names else ANY_NAME
 
 
@@ -86,8 +93,11 @@ def target_of(operation: FileOperation) -> str:
 
 
 def call_of(operation: FileOperation, stable_names: Container[str]) -> Call:
-    """Return the call of an operation. A sync of a range has no verb, since it is the second half
-    of a write with O_SYNC, or else `msync`."""
+    """Return the verb and the file name that identify an operation across runs.
+
+    A sync of only a range gets the verb "", so that no failure is injected into it. It is the
+    second half of a write with O_SYNC, or else an `msync`.
+    """
     is_range = operation.verb == "sync" and operation.steps[0][2] is not None
     return "" if is_range else operation.verb, name_of(target_of(operation), stable_names)
 
@@ -104,8 +114,9 @@ def planned_injections(
 ) -> Iterator[tuple[int, Injection]]:
     """Yield all injections, each with the number of its operation in the recording.
 
-    Places and failures take turns, so that a few runs also cover the rare ones. At each place the
-    first operation comes first, then the last, and then the others in a random order.
+    The order alternates between places in the program and between kinds of failures, so that a few
+    runs also cover the rare ones. Among the operations from one place, the first is tried first,
+    then the last, and then the others in a random order.
     """
     counts, earlier, places = Counter[Call](), {}, defaultdict[Place, list[int]](list)
     for number, operation in enumerate(operations, 1):
@@ -128,7 +139,8 @@ def planned_injections(
 
 
 def final_state(tree: Tree, operations: Sequence[FileOperation], failed_sync: Hit | None) -> State:
-    """Return the state after a run, as a reader finds it once the page cache has dropped it.
+    """Return the folder's contents after a run, as they are read once the page cache has been
+    dropped.
 
     Linux marks the pages of a failed sync as clean. So no later sync writes them, and they return
     to their old contents, unless the program writes to them again.

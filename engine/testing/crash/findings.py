@@ -1,7 +1,8 @@
-"""Groups failed states by their likely cause.
+"""Groups the crash states in which the check failed by their likely cause.
 
-The simplest crash that fails explains the others at its point: a kill, then a write that a kill
-cuts, then the loss of one file's data, then that of names, then a mixture.
+If several crashes after the same operation fail, the simplest one is taken to explain the others.
+From simple to complex, they are: a kill, a kill in the middle of a write, the loss of one file's
+data, the loss of name changes, and a mixture of losses.
 """
 
 from __future__ import annotations
@@ -118,8 +119,11 @@ class FailureGroup:
 
 
 class Diagnosis:
-    """The `groups` of a test, in which `failed` has the result of each checked state. `repeats`
-    means that even a second run without a crash changes the folder. Kills come first."""
+    """Sorts the failed states of a crash test into `groups`, one per cause, with kills first.
+
+    `failed` maps the number of each checked state to whether its check failed. `repeats` is True if
+    a second run of the program changes the folder even without a crash.
+    """
 
     def __init__(self, states: CrashStates, failed: Mapping[int, bool], repeats: bool) -> None:
         self._states, self._repeats = states, repeats
@@ -226,8 +230,12 @@ class Diagnosis:
         return self._group(cause, culprit, crash, crash.node)
 
     def _need_loss_of_synced_file(self, crashes: list[Crash]) -> bool:
-        """Return whether all these crashes lose the name of a new file after its fsync. A mixture
-        of losses counts as a simpler crash with the same point or state."""
+        """Return whether each of these crashes loses the name of a new file although that file was
+        fsynced.
+
+        A crash with a mixture of losses counts if a simpler crash in the list has the same point or
+        leaves the same state.
+        """
         numbers, simple = self._states.numbers, [crash for crash in crashes if crash.lost_from]
         points, states = {crash.point for crash in simple}, {numbers[crash] for crash in simple}
         return all(map(self._loses_synced_file, simple)) and all(
@@ -252,8 +260,12 @@ class Diagnosis:
     def _group(
         self, cause: str, number: int, crash: Crash, node: int = 0, path: str = ""
     ) -> FailureGroup:
-        """Return the group of a cause at this line or in this file. All faults in the data of one
-        `node` count as one cause."""
+        """Return the group for a failure that is blamed on operation `number`, and create it if
+        needed.
+
+        Failures share a group if they have the same cause and the same source line or path pattern.
+        If `node` names a file, all problems with that file's data count as one cause.
+        """
         operation = self._operations[number]
         path = path or operation.new_path or operation.path or "."
         family = "data" if node else cause
@@ -275,8 +287,11 @@ class Diagnosis:
 
 
 def _rewrites(states: CrashStates) -> set[int]:
-    """Return the writes that replace a whole file without emptying it first: one that covers it, or
-    a run from its start, at whose end it is truncated."""
+    """Return the numbers of the writes that overwrite a whole file without truncating it first.
+
+    This is either a single write that covers the file, or consecutive writes from offset 0 that are
+    followed by a truncation at their end.
+    """
     sizes = {node: len(contents) for node, contents in states.tree.contents.items()}
     rewrites, runs = set[int](), dict[int, tuple[list[int], int]]()
     for number, operation in enumerate(states.operations, 1):

@@ -1,4 +1,7 @@
-"""The arguments of the pytest fixture `engine_crash`: functions, coroutine functions, commands."""
+"""Turns the arguments of the pytest fixture `engine_crash` into the settings of a crash test.
+
+The program and the check may each be a function, a coroutine function or a command.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,8 @@ def settings_for(
     failures: bool | str | Sequence[str] = False,
     max_runs: int = RUNS_MAX,
 ) -> CrashSettings:
-    """Return the settings of a call of the fixture. Raises UsageError."""
+    """Return the crash test settings for the arguments of one `engine_crash` call. Raises
+    UsageError."""
     if not isinstance(folder, str | os.PathLike):
         raise UsageError("The folder comes first: call engine_crash(folder, function, check).")
     for path in descriptors_within(os.path.realpath(folder)).values():
@@ -77,7 +81,8 @@ def _call(function: Any, *arguments: str) -> object:
 
 
 def _run(captured: Sequence[TextIO], function: Any) -> None:
-    """Call the function under test. A logger may hold the streams that pytest has captured."""
+    """Call the function under test, with pytest's captured streams redirected to stdout and stderr.
+    A logger may still write to those streams."""
     for fd, stream in enumerate(captured, 1):
         with suppress(OSError):
             os.dup2(fd, stream.fileno())

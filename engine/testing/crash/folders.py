@@ -27,8 +27,8 @@ def is_within(path: str, folder: str) -> bool:
 
 
 def contents_of(path: str, stats: os.stat_result, limit: int) -> Contents:
-    """Return the data of a file, or the target of a link. Sockets and pipes have none. A file is
-    read only until it takes more than `limit` bytes of memory."""
+    """Return the data of a file, or the target of a symbolic link; sockets and pipes are empty.
+    Reading stops once the data takes more than `limit` bytes of memory."""
     if stat.S_ISREG(stats.st_mode):
         with open(path, "rb", buffering=0) as file:
             return Contents.read(file.fileno(), 0, stats.st_size, limit)
@@ -48,7 +48,8 @@ def _scan(folder: str) -> Iterator[tuple[str, os.stat_result]]:
 
 
 def read_tree(folder: str, limit: int = BYTES_MAX) -> Tree:
-    """Read a folder, given by its real path. Raises OSError, and RefusedError above the limits."""
+    """Read a folder, given by its real path, into memory. Raises OSError, or RefusedError if it has
+    more than `limit` bytes or `NAMES_MAX` files."""
     tree, nodes, folders = Tree(), dict[tuple[int, int], int](), dict[str, dict[str, int]]()
     size = 0
     for count, (path, stats) in enumerate(_scan(folder), 1):
@@ -75,7 +76,7 @@ def _stamp(stats: os.stat_result) -> tuple[int, ...]:
 
 
 class FolderWriter:
-    """Gives a folder one state after the other, and leaves the files alone that are right."""
+    """Writes one state after another to a real folder, and rewrites only the files that differ."""
 
     def __init__(self, folder: str) -> None:
         self._folder = folder

@@ -1,4 +1,5 @@
-"""A recorder that makes one call on the folder fail, or sends a signal after it."""
+"""Records a run of the program while making one of its file operations fail, or sending a signal
+after one."""
 
 from __future__ import annotations
 
@@ -19,14 +20,18 @@ from engine.testing.crash.tracer import EXECUTE, Observation, StoppedCall, Trace
 from engine.testing.crash.tree import Tree
 
 FAIL_ON_A_FULL_DISK = ("write", "clone", "allocate", "mkdir")
-"""An empty file can usually still be created, and renamed."""
+"""Operations that fail once the simulated disk is full. Creating an empty file and renaming are not
+among them, since they usually still work on a full disk."""
 VECTOR = struct.Struct("QQ")
 VECTORS_MAX = 1024
 RENAME_NOREPLACE = 1
 
 
 class Injector(Recorder):
-    """Observer of one run. `hit` stays None if the run never makes the injection's call."""
+    """Recorder that injects one error, short write or signal into a run.
+
+    `hit` describes the affected system call. It stays None if the run never makes that call.
+    """
 
     def __init__(
         self,
@@ -84,14 +89,16 @@ class Injector(Recorder):
         return self._count() == earlier and self._predict(call) == wanted
 
     def _count(self) -> int:
-        """Return the number of operations so far that have the injection's call."""
+        """Return the number of recorded operations that have the same verb and file as the
+        injection's target."""
         for operation in self.operations[self._counted :]:
             self._earlier += call_of(operation, self._stable) == self._injection.call
         self._counted = len(self.operations)
         return self._earlier
 
     def _predict(self, call: StoppedCall) -> Call | None:
-        """Return the operation that a call would make in the folder, if it needs space."""
+        """Return the verb and file name of the operation that a system call is about to make.
+        Return None unless it is an operation in the tested folder that can need disk space."""
         verb = call.verb
         if verb in ("write", "clone", "allocate", "sync"):
             node = self._node_at(call.path()) if call.has("fd") else 0
@@ -115,8 +122,12 @@ class Injector(Recorder):
 
 
 def _fail(call: StoppedCall, error: int) -> Generator[int, int | None, bool]:
-    """Let the kernel refuse a call for an invalid argument, and replace the error. Skipping the
-    call would need another register on each architecture. Returns whether the thread survived."""
+    """Make a system call fail with `error`, and return whether its thread is still alive
+    afterwards.
+
+    One argument is made invalid so that the kernel refuses the call, and then the error code is
+    replaced. Skipping the call instead would need a different register on each architecture.
+    """
     invalid = next(filter(call.has, ("path", "fd", "address")))
     with call.replacing(invalid, -1):
         result = yield EXECUTE
@@ -134,7 +145,8 @@ def _lengths(call: StoppedCall) -> list[int]:
 
 
 def _shorten(call: StoppedCall, size: int, changes: ExitStack) -> bool:
-    """Limit a write to about `size` bytes until `changes` closes. Returns whether that is less."""
+    """Change a write's arguments so that it writes only about `size` bytes, and return whether that
+    makes it shorter. The arguments are restored when `changes` closes."""
     needs_alignment = hasattr(os, "O_DIRECT") and call.position_and_flags()[1] & os.O_DIRECT
     if size > PAGE_BYTES or needs_alignment:
         size -= size % PAGE_BYTES

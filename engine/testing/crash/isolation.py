@@ -1,4 +1,5 @@
-"""Shows programs a copy at the path of the user's folder, by a bind mount in a private namespace.
+"""Mounts a copy over the user's folder in a private namespace, so that the original stays
+untouched.
 
 Where namespaces are forbidden, the folder is renamed for the time of the test instead.
 """
@@ -20,8 +21,8 @@ AT_SYMLINK_FOLLOW = 0x400
 
 
 def unshare(namespace: int) -> None:
-    """Enter a new namespace. Without the right to that, also enter a user namespace in which the
-    IDs stay the same. Raises OSError."""
+    """Enter a new namespace of the given kind. If that is not permitted, first enter a user
+    namespace in which the user and group IDs stay the same. Raises OSError."""
     user, group = os.geteuid(), os.getegid()
     try:
         call_libc("unshare", namespace)
@@ -36,12 +37,14 @@ def unshare(namespace: int) -> None:
 def mount_privately(copy: str, folder: str) -> None:
     """Let this process and its descendants find `copy` at the path `folder`. Raises OSError."""
     unshare(NEW_MOUNTS)
-    call_libc("mount", None, b"/", None, ALL_SLAVES, None)  # else others would see the next mount
+    # Stop mounts from propagating, or other processes would see the next one.
+    call_libc("mount", None, b"/", None, ALL_SLAVES, None)
     call_libc("mount", os.fsencode(copy), os.fsencode(folder), None, BIND, None)
 
 
 def aside_path(folder: str) -> str:
-    """Return the name that the user's folder has during a test without namespaces."""
+    """Return the path to which the user's folder is renamed during a test, on systems that forbid
+    mount namespaces."""
     parent, name = os.path.split(folder)
     return os.path.join(parent, f".{name}.engine-crash")
 
@@ -55,7 +58,11 @@ def refuse_if_set_aside(folder: str) -> None:
 
 
 class MountBorder(CallObserver):
-    """Makes the renames and links that fail only because `copy` is mounted at `folder`."""
+    """Observer that makes renames and hard links work across the mount of `copy` at `folder`.
+
+    The kernel refuses them with EXDEV only because of the test's bind mount. So the observer
+    repeats the call itself, on the copy's real path.
+    """
 
     verbs = frozenset(("rename", "link"))
 
@@ -63,7 +70,8 @@ class MountBorder(CallObserver):
         self.folder, self._copy = folder, copy
 
     def execute(self, call: StoppedCall) -> Generator[int, int | None, int | None]:
-        """Execute a call within an observation, and return its result."""
+        """Let the traced thread execute a call, and return its result. A rename or link that fails
+        only because of the mount is repeated on the copy's real path."""
         result = yield EXECUTE
         if result != -errno.EXDEV or not self._copy or call.verb not in MountBorder.verbs:
             return result

@@ -1,4 +1,5 @@
-"""Shared mappings of files, as the kernel reports them."""
+"""Asks the kernel which files a process has mapped, and whether a file is still open for
+writing."""
 
 from __future__ import annotations
 
@@ -10,7 +11,8 @@ from engine.testing.crash.tracer import StoppedCall
 
 
 def mapped_files(call: StoppedCall) -> Iterator[tuple[str, int]]:
-    """Yield the path and file offset of each shared mapping in the memory that a call names."""
+    """Yield (path, file offset) of each shared mapping in the address range that a system call
+    refers to."""
     first = call.number("address")
     last = first + call.number("length")
     with open(f"{call.proc}/maps", "rb") as lines:
@@ -22,7 +24,8 @@ def mapped_files(call: StoppedCall) -> Iterator[tuple[str, int]]:
 
 
 def has_writers(fd: int) -> bool:
-    """Return whether a file may be open or mapped for writing, which rules out a read lease."""
+    """Return whether some process may have a file open or mapped for writing. The test is to take a
+    read lease, which the kernel refuses in that case."""
     try:
         fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_RDLCK)
         fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)

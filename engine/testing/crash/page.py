@@ -1,4 +1,5 @@
-"""A crash test as one HTML page with its timeline. It has no script and loads nothing."""
+"""Renders the report of a crash test as one HTML page with a timeline. The page has no script and
+loads nothing."""
 
 from __future__ import annotations
 
@@ -12,7 +13,8 @@ from engine.testing.crash.tree import counted
 from engine.web.job_page import STYLE, escape_text, page_head
 
 HEAD = '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta name="generator" content="engine crash">\n'
-"""Beginning of every page, by which an earlier one is recognised."""
+"""First lines of every generated page. They identify an existing file as a page that `engine crash`
+wrote earlier."""
 COLORS = {"ok": "good", "failed": "bad", "undecided": "care"}
 PRINTED_BYTES = 300
 FAILURE = "failure"
@@ -61,7 +63,8 @@ def _finding(report: CrashReport, finding: CrashFinding) -> str:
 
 
 def _rows(report: CrashReport) -> Iterator[str]:
-    """Yield a row for each operation that was tried or blamed, with what was printed after it."""
+    """Yield a row of the timeline for each operation after which a crash was tried, or which a
+    finding blames. The row includes what the program printed next."""
     boxes: defaultdict[int, dict[int, tuple[str, str]]] = defaultdict(dict)
     for crash, (number, failed) in report.crashes.items():
         column = FAILURE if crash.kind in FAILURE_KINDS else crash.kind

@@ -1,7 +1,8 @@
 """Records what a traced program does to a folder.
 
-The arguments of a call only say where to look. What is recorded is the difference that the call
-made there, so failed calls, short writes and a thread that dies in a call need no special rules.
+The arguments of a system call are used only to find the file that it affects. The recorder then
+looks at that file and records what has really changed. So failed calls, short writes and a thread
+that dies in a call need no special rules.
 """
 
 from __future__ import annotations
@@ -35,7 +36,8 @@ from engine.testing.crash.tree import (
 
 OPERATIONS_MAX = 200_000
 SMALL_MAPPINGS_BYTES = 1 << 18
-"""Mapped files up to this total size are compared at every call."""
+"""If the memory-mapped files are at most this large in total, they are scanned for changes before
+every traced system call."""
 NAME_VERBS = ("rename", "link", "create", "mkdir", "remove")
 RWF_SYNCS, RWF_APPEND, MS_SYNC, FALLOC_KEEP_SIZE, RENAME_EXCHANGE = 6, 16, 4, 1, 2
 
@@ -48,13 +50,14 @@ def _stat(path: str, *, follow: bool = True) -> os.stat_result | None:
 
 
 class Recorder(MountBorder):
-    """Observer that records the operations on `folder`, a real path with the contents of `tree`.
+    """Observer of a traced program that records its operations on `folder`.
 
-    It may serve several runs. It handles SIGIO for its process. All methods raise Undecided if the
+    `folder` is a real path, and `tree` has its contents at the start. One recorder can be used for
+    several runs. It installs a SIGIO handler in its process. All methods raise Undecided if the
     recording cannot be right.
 
-    Without `output`, the recording serves only for crashes at its end: stores into large mappings
-    are then not ordered among the operations on other files.
+    Without `output`, the recording is good only for simulating a crash at its end, because stores
+    into large mappings are then not ordered among the operations on other files.
     """
 
     verbs = frozenset(call.verb for call in CALLS.values()) - {"look", "own"}
@@ -83,9 +86,11 @@ class Recorder(MountBorder):
             for name, node in entries.items()
         }
         self._unsynced: dict[tuple[int, int], int] = {}
-        """The first unsynced offset of files outside, which may yet be moved into the folder."""
+        """The first unsynced offset of each written file outside the folder, by inode. It is needed
+        if the file is later moved into the folder."""
         self._mapped: dict[int, int] = {}
-        """A descriptor for each node that may have a writable mapping."""
+        """An open descriptor for each file that the program may have mapped for writing, by node
+        ID."""
         self._has_read_only_mappings = False
         self._preallocated: set[int] = set()
         self._printed_when_compared = 0, 0
@@ -212,7 +217,8 @@ class Recorder(MountBorder):
             self._add((CUT, node, size))
 
     def _compare(self, node: int, fd: int, part: tuple[int, int] | None = None) -> None:
-        """Record the pages of a file, or of (offset, length) in it, that differ from the tree."""
+        """Record as writes the pages in which a file differs from its recorded contents. `part`
+        limits this to a range (offset, length)."""
         size = os.fstat(fd).st_size
         if size < len(self._tree.contents[node]):
             self._resize(node, size)
@@ -262,7 +268,8 @@ class Recorder(MountBorder):
                     self._watch(node, path)
 
     def _compare_mappings_before(self, call: StoppedCall) -> None:
-        """Record the stores into mappings; into large ones only if the call depends on them."""
+        """Record what the program has stored into memory-mapped files before this call. Large
+        mappings are scanned only if their order relative to the call matters."""
         if sum(len(self._tree.contents[node]) for node in self._mapped) <= SMALL_MAPPINGS_BYTES:
             self._compare_mappings()
         elif self._output:
@@ -277,7 +284,8 @@ class Recorder(MountBorder):
             self._commit_stores()
 
     def _is_ordered_with_stores(self, call: StoppedCall) -> bool:
-        """Return whether a call may change or sync the folder, may print, or follows output."""
+        """Return whether stores into mapped files must be recorded before this call. They must if
+        the call may change or sync the folder, may print, or follows new output."""
         if call.verb != "write" or self._printed() != self._printed_when_compared:
             return True
         stats = _stat(call.path())
@@ -350,7 +358,8 @@ class Recorder(MountBorder):
         return paths[-1] == self.folder and (can_replace or flags == RENAME_EXCHANGE)
 
     def _adopt(self, path: str, name: tuple[int, str]) -> int:
-        """Return the node at a path, or 0. One that is new to the folder is added to the tree."""
+        """Return the node ID of the file or folder at a path, or 0 if there is none. If it is new
+        to the recorded folder, add it to the tree first."""
         if not (stats := _stat(path, follow=False)):
             return 0
         if (inode := inode_of(stats)) not in self._nodes:
@@ -392,7 +401,8 @@ class Recorder(MountBorder):
     def _commit(
         self, verb: str, node: int, printed: tuple[int, int], path: str = "", new_path: str = ""
     ) -> None:
-        """Make one operation of the steps since the last one, if there are any."""
+        """Combine the steps that were recorded since the last operation into a new operation, if
+        there are any."""
         if not self._steps:
             return
         if len(self.operations) == OPERATIONS_MAX:
@@ -441,8 +451,8 @@ def _write_target(call: StoppedCall, size: int) -> tuple[int, bool]:
 
 
 def _file_part(call: StoppedCall) -> tuple[str, tuple[int, int] | None]:
-    """Return the path of the call's file; for `msync` also the offset and length in it. The path
-    is "" for an `msync` that waits for no file."""
+    """Return the path of the file that a call refers to, and for `msync` the (offset, length) in
+    that file. The path is "" for an `msync` that lacks MS_SYNC or covers no shared mapping."""
     if call.name != "msync":
         return call.path(), None
     if call.number("flags") & MS_SYNC:

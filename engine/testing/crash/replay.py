@@ -1,4 +1,5 @@
-"""The folder after any operation of a recording, and after a power loss at that point."""
+"""Rebuilds the folder as it was after any operation of a recording, with or without a power
+loss."""
 
 from __future__ import annotations
 
@@ -31,8 +32,12 @@ ALL_LOST = LossPlan(0, None)
 
 
 class Replay:
-    """Applies operations to a copy of a tree, and enters them into a power-loss journal, in which
-    the offset of a change is the number of its operation, from 1."""
+    """Applies recorded operations to a copy of a tree, and tracks which of their changes are still
+    unsynced.
+
+    It uses the durability model of `chaos.power_loss`, with each operation's number (from 1) in
+    place of a journal offset.
+    """
 
     def __init__(self, tree: Tree, operations: Sequence[FileOperation]) -> None:
         self.tree, self._operations = tree.copy(), operations
@@ -69,7 +74,8 @@ class Replay:
         self.unsynced_data = {node: changes for (node, _), changes in model.changes.items()}
 
     def _sync_part(self, node: int, offset: int, length: int) -> None:
-        """Make the size and some pages durable. Each other dirty page remains as one write."""
+        """Apply a sync of a range of a file: its size and the pages in the range become durable.
+        Each other dirty page stays unsynced, as a single write."""
         inode = self._model.node(node)
         changes = [change for change in self._model.changes.pop(inode, ()) if not change.kept]
         synced = range(offset // PAGE_BYTES, -(-(offset + length) // PAGE_BYTES))
@@ -111,8 +117,11 @@ class Replay:
     def state(
         self, lost_names: int = 0, plan_of: Callable[[int], LossPlan | None] = lambda _: None
     ) -> State:
-        """Return the folder without the last `lost_names` unsynced changes of names, and with the
-        loss that `plan_of` gives for each node. The default is the state after a kill."""
+        """Return the folder's contents after a crash at the current operation.
+
+        The last `lost_names` unsynced changes of names are undone. `plan_of(node)` says which
+        unsynced data a file loses. By default nothing is lost, as after a kill.
+        """
         tree, older = self.tree, dict[int, dict[str, int]]()
         for number in self.unsynced_names[: -lost_names - 1 : -1]:
             for folder, name, old, _ in self._bindings[number]:
@@ -128,13 +137,17 @@ class Replay:
         return state
 
     def lost_state(self) -> State:
-        """Return the folder without all that was not synced."""
+        """Return the folder's contents after a power loss that destroys all unsynced data and
+        names."""
         return self.state(len(self.unsynced_names), lambda _: ALL_LOST)
 
     def torn_state(self, rng: Random) -> State:
-        """Return the folder with a random size of each file, and version of each sector."""
+        """Return the folder's contents after a random power loss. Each unsynced file gets a random
+        one of its former sizes, and each sector a random version. Names may be lost too."""
         lost_names = rng.choice((0, rng.randint(0, len(self.unsynced_names))))
-        seed = rng.getrandbits(32)  # the order of random names must not matter
+        # Seed each file separately, so that the result does not depend on the order of the files,
+        # whose names may be random.
+        seed = rng.getrandbits(32)
         return self.state(lost_names, lambda node: LossPlan(0, Random(seed + node)))
 
     def after_loss(self, node: int, plan: LossPlan) -> Contents:

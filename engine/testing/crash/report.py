@@ -19,7 +19,11 @@ PATHS_SHOWN = 5
 
 
 class CrashFinding(Record):
-    """A group of failed states, with the result of its example and the folder that keeps that."""
+    """One problem that a crash test found: a group of failed states with the same cause.
+
+    `example` is one of these states, and `problem` and `output` show how its check failed. `kept`
+    is the folder in which the example was saved.
+    """
 
     group: FailureGroup
     problem: str
@@ -55,27 +59,31 @@ def _listed(paths: Sequence[str]) -> str:
 
 
 class CrashReport:
-    """The `verdict` is ok, failed or undecided, and `summary` says why."""
+    """Result of a crash test. `verdict` is "ok", "failed" or "undecided", and `summary` gives the
+    reason."""
 
     def __init__(self, settings: CrashSettings) -> None:
         self.settings = settings
         self.verdict, self.summary = "undecided", ""
         self.output = ""
-        """The end of the output of the run that the summary is about."""
+        """Output of the program or check whose failure the summary reports. A long output lacks its
+        middle."""
         self.findings: list[CrashFinding] = []
         self.notes: list[str] = []
         self.operations: Sequence[FileOperation] = ()
         self.printed = b"", b""
         self.crashes: dict[Crash, tuple[int, bool]] = {}
-        """The number of the state of each tried crash, and whether it failed."""
+        """For each crash that was tried, the number of the state that it leaves, and whether the
+        check failed there."""
         self.states = self.failed_states = self.workers = 0
         self.runs = self.failed_runs = 0
-        """The runs that have met a failed call or a signal, and those whose check failed."""
+        """Number of runs into which an error or signal was injected, and number of those whose
+        check failed."""
         self.places = self.places_hit = 0
         self.is_sample = False
         self.evidence = ""
         self.kept = ""
-        """The folder with a replayed state."""
+        """Folder to which the state that `--replay` asked for was written."""
         self.seconds = self.check_seconds = self.program_seconds = 0.0
 
     def printed_before(self, crash: Crash) -> list[bytes]:
@@ -112,7 +120,8 @@ class CrashReport:
         return self.fault_report().to_json()
 
     def fault_report(self, repeat: str = "", **more_keys: object) -> FaultReport:
-        """Return the result in the form of all fault tests; `repeat` is a line for a shell."""
+        """Return the result as a `FaultReport`, the form that all fault tests share. `repeat` is
+        the shell command that repeats the test."""
         lines: list[str] = []
         for finding in self.findings:
             lines += ["", finding.explanation] if lines else [finding.explanation]

@@ -30,8 +30,11 @@ def run_crash_test(
     evidence: EvidenceFolder,
     progress: Callable[[int], None] = lambda _: None,
 ) -> CrashReport:
-    """Run a test, and leave a state of each finding, or the replayed one, in `evidence`.
-    `progress` gets the number of checked states. Raises EngineError."""
+    """Run a crash test and return its report. Raises EngineError.
+
+    An example state of each finding, or the state that `settings.replay` names, is saved in
+    `evidence`. `progress` is called with the number of states checked so far.
+    """
     refuse_if_set_aside(os.path.realpath(settings.folder))
     settings, began = settings.validated(), time.monotonic()
     report = CrashReport(settings)
@@ -68,7 +71,8 @@ def _read(folder: str) -> Tree:
 
 
 class _CrashTest:
-    """Records the program, and then fills in the report. Raises Undecided."""
+    """One crash test. The constructor records the program, and `run` or `replay` checks states and
+    fills in the report. Raises Undecided if no verdict is possible."""
 
     def __init__(
         self, report: CrashReport, tree: Tree, pool: SandboxPool, progress: Callable[[int], None]
@@ -161,7 +165,8 @@ class _CrashTest:
             report.notes.append("only a check can test what a reader finds before the next run")
 
     def replay(self, evidence: EvidenceFolder) -> None:
-        """Check one state, and leave it in a folder."""
+        """Check only the state with the number given by `--replay`, and save it in the evidence
+        folder."""
         report, checker, wanted = self._report, self._checker, self._settings.replay
         if crash := next((c for n, c, _ in self._states.distinct() if n == wanted), None):
             outcome = checker.check_alone(left := self._input(crash))
@@ -191,8 +196,11 @@ class _CrashTest:
         return FailureRuns(self._report, self._tree, self._pool, self._checker, first_number)
 
     def _check_crashes(self) -> tuple[list[CrashFinding], bool]:
-        """Check all states, and group the failures by cause. Returns the findings whose example
-        fails again when it is checked alone, and whether that holds for all."""
+        """Check all crash states, group the failures by cause, and repeat one example of each group
+        alone.
+
+        Return the findings whose example failed again, and whether all examples did.
+        """
         checker, states = self._checker, self._states
         known = {states.first: checker.before, states.last: checker.after}
         self._outcomes, began = {}, time.monotonic()
@@ -218,7 +226,8 @@ class _CrashTest:
         return findings, len(findings) == len(groups)
 
     def _require_evidence(self, is_stable: bool) -> None:
-        """Raise Undecided unless the absence of findings means something."""
+        """Raise Undecided if a test without findings proves nothing, for example because the check
+        never looked at a file that the program changed."""
         self._checker.require_repeatable(is_stable)
         if difference := self._checker.after.difference:
             raise Undecided(
@@ -235,7 +244,8 @@ class _CrashTest:
             return
         if self._settings.check_needs_output and not self._report.printed[0]:
             raise Undecided("the check takes the printed text, but nothing was printed to stdout")
-        for path in self._final.state.keys() ^ self._tree.state().keys():  # a listing shows these
+        # A check can also notice a new or removed file by listing its folder.
+        for path in self._final.state.keys() ^ self._tree.state().keys():
             paths.add(path[: path.rfind("/") + 1])
         ends = [self._final]
         if self._settings.failures:  # the check may test only runs that have succeeded

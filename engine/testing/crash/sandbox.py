@@ -1,6 +1,7 @@
 """A process that runs the program or its check on a copy of the user's folder.
 
-Its owner sends [method of `Sandbox`, argument, …] in msgpack, and gets [result, error].
+The test sends it msgpack arrays [name of a method of `Sandbox`, argument, …], and receives [result,
+error].
 """
 
 from __future__ import annotations
@@ -63,7 +64,8 @@ from engine.testing.crash.tree import (
 )
 
 GRACE_SECONDS = 10.0
-"""Time for which the program's other processes may go on after its first one."""
+"""Time for which the program's other processes may keep running after its main process has
+exited."""
 ERRORS = "surrogateescape"
 IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
 
@@ -75,7 +77,8 @@ def send_message(channel: socket.socket, message: Sequence[object]) -> None:
 
 
 def receive_message(channel: socket.socket) -> Any:
-    """Return the next message, or None at the end. Records and lists arrive as tuples."""
+    """Return the next message, or None once the channel is closed. Records and lists arrive as
+    tuples."""
     if packet := receive_packet(channel):
         return msgpack.unpackb(packet, use_list=False, ext_hook=_unpack, unicode_errors=ERRORS)
     return None
@@ -90,17 +93,20 @@ def _unpack(_: int, packed: bytes) -> Contents:
 
 
 class CheckOutcome(Record):
-    """The result of a check, or of another run of the program, in one state."""
+    """Result of running the check in one crash state or, if there is no check, of running the
+    program again."""
 
     exit_code: int | None
-    """The exit code is None after a timeout."""
+    """Exit code of the process; None if it timed out."""
     output: str
     seconds: float
     difference: str = ""
-    """The first difference from the undisturbed run."""
+    """If the program ran again in place of a check: the first difference between the files that it
+    left and those of a run without a crash."""
     folder_digest: int = 0
     leftover: str = ""
-    """A temporary file of the crashed run that the next one has not removed."""
+    """Path of a temporary file that the crash left behind and the program's next run did not
+    remove."""
 
     @property
     def has_failed(self) -> bool:
@@ -133,7 +139,8 @@ def descriptors_within(folder: str) -> dict[int, str]:
 
 
 class _LookObserver(ConsumptionObserver):
-    """Notices whether a program looks at one of some paths; one that ends in / must be opened."""
+    """Observer that notices whether a program opens or inspects one of `paths`. A path that ends in
+    "/" counts only if it is opened, as for listing a folder."""
 
     verbs = ConsumptionObserver.verbs | {"look"}
 
@@ -154,7 +161,11 @@ class _LookObserver(ConsumptionObserver):
 
 
 class Sandbox:
-    """The public methods are the requests. In a state, None stands for the contents in `tree`."""
+    """Runs the program or the check on a private copy of the user's folder, on request of the test.
+
+    Each request calls one of the public methods. In a state that is passed to them, a file whose
+    contents are None has the same contents as in `tree`.
+    """
 
     def __init__(self, settings: CrashSettings, tree: Tree, cwd: str, stdin: int, own: str) -> None:
         self._settings, self._tree, self._cwd, self._stdin = settings, tree, cwd, stdin
@@ -183,7 +194,8 @@ class Sandbox:
             send_message(channel, reply)
 
     def isolate(self) -> bool:
-        """Mount the copy, and return whether the system allows that."""
+        """Mount a private copy over the user's folder, and return whether the system allowed
+        that."""
         os.makedirs(copy := self._own + "/copy")
         try:
             mount_privately(copy, self._folder)
@@ -193,7 +205,8 @@ class Sandbox:
         return True
 
     def work_in_place(self) -> None:
-        """Use the path of the folder itself, which the keeper has set aside."""
+        """Write the copy at the path of the user's folder, instead of mounting it there. The
+        original must have been renamed before."""
         os.mkdir(self._own)
         self._writer = FolderWriter(self._folder)
 
@@ -231,7 +244,8 @@ class Sandbox:
     def rerun(
         self, timeout: float, injection: Sequence[Any], stable_names: Sequence[str]
     ) -> RecordedRun:
-        """Record another run from the same start, with an `Injection`."""
+        """Run and record the program again from the initial state, with one injected error or
+        signal."""
         restore_inputs(self._store)
         self._enter(self._initial)
         with (
@@ -259,7 +273,8 @@ class Sandbox:
         return CheckOutcome(code, text, time.monotonic() - began), (stdout, stderr)
 
     def _stdin_again(self) -> str:
-        """Return the path from which a later run reads its stdin. A pipe is used up."""
+        """Return the path from which a repeated run reads its stdin: the original stdin if that is
+        a file, or else /dev/null, because a pipe cannot be read twice."""
         is_file = stat.S_ISREG(os.fstat(self._stdin).st_mode)
         return f"/proc/self/fd/{self._stdin}" if is_file else os.devnull
 
@@ -268,7 +283,8 @@ class Sandbox:
         self._expected = self._settings.without_ignored(self._complete(state))
 
     def check(self, message: Sequence[Any], timeout: float) -> CheckOutcome:
-        """Run the check in a state, or else the program."""
+        """Write a crash state to the folder, and run the check on it. Without a check, run the
+        program again and compare its files with the expected ones."""
         observer = ConsumptionObserver(self._folder, self._copy, self._consumed)
         outcome = self._run(given := CheckInput(*message), timeout, observer)
         if self._settings.check:
@@ -320,7 +336,8 @@ class Sandbox:
 
 
 def _new_file(path: str) -> Any:
-    """Replace a file by an empty one. ext4 would write a truncated file to the disk."""
+    """Replace a file by a new, empty one, and return it opened. Truncating it instead would make
+    ext4 flush it to the disk."""
     with suppress(FileNotFoundError):
         os.unlink(path)
     return open(path, "a+b")

@@ -1,6 +1,8 @@
-"""The sandboxes of a test, under a keeper that cleans up however their owner ends.
+"""Pool of the sandbox processes in which a crash test runs the program and its checks.
 
-The keeper is a fork of the owner, so the sandboxes inherit the folder's contents, and functions.
+A helper process, the keeper, starts the sandboxes and cleans up however the test ends. The keeper
+is forked from the test, so the sandboxes inherit the folder's contents in memory and any Python
+functions under test.
 """
 
 from __future__ import annotations
@@ -35,7 +37,8 @@ Request = tuple[Any, ...]
 
 
 class _SandboxChildren(Children):
-    """The keeper's side."""
+    """Handles the requests in the keeper, the helper process that starts the sandboxes. At the end
+    it removes their folders and restores the user's files."""
 
     def __init__(self, create: Callable[[str], Sandbox], sockets: str) -> None:
         super().__init__(sockets)
@@ -49,7 +52,8 @@ class _SandboxChildren(Children):
         return self._run_function(lambda: self._create(own).serve(), streams)
 
     def set_aside(self, folder: str) -> None:
-        """Rename the user's folder until the keeper ends."""
+        """Rename the user's folder to make room for a copy. It is renamed back when this helper
+        process ends."""
         try:
             os.rename(folder, aside_path(folder))
         except OSError as error:
@@ -85,7 +89,8 @@ class _ForkedKeeper(Keeper):
             keep(owner, parent, (), partial(_SandboxChildren, create))
 
         def launch(channel: int) -> int:
-            with warnings.catch_warnings(action="ignore"):  # about threads, as of pytest-xdist
+            # Python warns about a fork in a process with threads, such as a pytest-xdist worker.
+            with warnings.catch_warnings(action="ignore"):
                 pid = os.fork()
             return pid or exit_after(partial(serve, channel))
 
@@ -104,7 +109,8 @@ class _ForkedKeeper(Keeper):
 
 
 class SandboxPool(Closeable):
-    """Up to `workers` sandboxes, which start when they are needed. Methods raise Undecided."""
+    """Up to `workers` sandbox processes, which are started on demand. Methods raise Undecided if a
+    sandbox reports an error or dies."""
 
     def __init__(self, settings: CrashSettings, tree: Tree) -> None:
         self.workers = settings.workers or usable_cores()
@@ -135,17 +141,19 @@ class SandboxPool(Closeable):
         return channel
 
     def call(self, *request: Any) -> Any:
-        """Return the result of a request, while no other one runs."""
+        """Run one request in the first sandbox, and return its result. No other request may be
+        running."""
         return _call(self._channels[0], request)
 
     def share(self, *request: Any) -> None:
-        """Send a request to all sandboxes, also to later ones."""
+        """Run a request in all sandboxes, including those that are started later."""
         self._shared.append(request)
         for channel in self._channels:
             _call(channel, request)
 
     def results(self, requests: Iterable[tuple[int, Request]]) -> Iterator[tuple[int, Any]]:
-        """Run numbered requests side by side. The next one is made while all sandboxes work."""
+        """Run numbered requests in parallel, and yield (number, result) as they finish. The next
+        request is taken from the iterator while all sandboxes are still busy."""
         idle, poll = self._channels[: self.workers], select.poll()
         busy: dict[int, tuple[int, socket.socket]] = {}
 
@@ -193,7 +201,8 @@ def _call(channel: socket.socket, request: Request) -> Any:
 
 
 def _parent(folder: str) -> str:
-    """Return the place for copies: on the folder's file system if possible, as renames need."""
+    """Return the folder in which the copies of `folder` are made. One on the same file system is
+    preferred, so that the program can rename files into and out of the copy."""
     places = [os.path.realpath(tempfile.gettempdir()), os.path.dirname(folder)]
     places = [one for one in places if os.access(one, os.W_OK) and not is_within(one, folder)]
     if not places:

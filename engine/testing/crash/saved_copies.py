@@ -1,8 +1,11 @@
-"""Copies of the user's files outside the tested folder, and how they are put back.
+"""Backups of the user's files outside the tested folder, and how they are restored.
 
-A store is a folder. A path that is saved there, or that the test has created, has a mark: a
-symbolic link to it, named like its copy with `MARK` at the end. A file that was saved before it
-lost its name has a second mark with `MOVED`, and its new name a link to the copy with `ORIGIN`.
+The backups are in one folder, called the store. For a saved path it has these entries::
+
+    NAME          the copy; missing if the test itself created the path
+    NAME.from     a symbolic link to the original path (`MARK`)
+    NAME.moved    present if the file was saved because it was moved or removed (`MOVED`)
+    NAME.origin   for the new name of a moved file, a link to that file's copy (`ORIGIN`)
 """
 
 from __future__ import annotations
@@ -24,21 +27,24 @@ from engine.testing.crash.folders import is_within
 
 MARK, MOVED, ORIGIN = ".from", ".moved", ".origin"
 RESTORED = "restored"
-"""The file of a store that lists the paths that were put back between runs."""
+"""Name of the file in the backup folder that lists the paths that were restored between runs."""
 NAMES_NOTED_MAX = 5
 
 
 class LostFile(Record):
-    """A file or folder whose data, or a folder whose mode, is no longer at its path."""
+    """A backed-up file or folder that must be restored: its data is gone from `path`, or it is a
+    folder whose mode has changed."""
 
     path: str
     copy: str
     place: str
-    """The path itself if it is free or the file was emptied, or else a free name beside it."""
+    """Path to which the backup is restored. It is `path` if that is free or the file was emptied,
+    and otherwise a free name beside it."""
 
 
 def store_of(work: str) -> str:
-    """Return the store in the temporary folder of a test. All sandboxes share it."""
+    """Return the path of the backup folder inside a test's temporary folder. All sandboxes share
+    it."""
     return f"{work}/consumed"
 
 
@@ -72,7 +78,7 @@ def copy_to(path: str, copy: str) -> None:
 
 
 def lost_files(store: str) -> list[LostFile]:
-    """Return the files to put back, with folders before their files."""
+    """Return the backed-up files that must be restored, with each folder before its files."""
     lost, displaced = list[LostFile](), list[LostFile]()
     for path, copy in _marked(store, ""):
         if folder := next((one for one in displaced if is_within(path, one.path)), None):
@@ -105,7 +111,8 @@ def notes_on_lost_files(store: str) -> list[str]:
 
 
 def restore_inputs(store: str) -> None:
-    """Let another run find the files that were moved, removed or emptied. Their copies stay."""
+    """Restore the files outside the tested folder that a run has moved, removed or emptied, so that
+    the next run finds them. The backups are kept."""
     for path, copy in reversed(_marked(store, ORIGIN)):
         if (origin := os.readlink(copy + ORIGIN)) != copy:  # else it was moved back
             _remove_duplicates(path, origin)
@@ -118,7 +125,8 @@ def restore_inputs(store: str) -> None:
 
 
 def put_back(store: str) -> None:
-    """Move each lost file to its place, or if that fails to a new temporary folder."""
+    """Restore all lost files from their backups at the end of a test. A file that cannot be
+    restored is moved to a new temporary folder, and a notice names it."""
     for path, copy, place in lost_files(store):
         try:
             if os.path.lexists(place):  # the emptied file may be open, or have other names
@@ -133,7 +141,8 @@ def put_back(store: str) -> None:
 
 
 def _marked(store: str, suffix: str) -> list[tuple[str, str]]:
-    """Return the sorted paths and copies of the marks for which the copy with a suffix exists."""
+    """Return sorted pairs (original path, path of its copy) from the backup folder, for those
+    entries where the copy's path plus `suffix` exists."""
     names = os.listdir(store) if os.path.isdir(store) else []
     copies = [f"{store}/{name.removesuffix(MARK)}" for name in names if name.endswith(MARK)]
     return sorted((os.readlink(one + MARK), one) for one in copies if os.path.lexists(one + suffix))
@@ -149,7 +158,8 @@ def _copy_back(copy: str, place: str) -> None:
 
 
 def _remove_duplicates(path: str, copy: str) -> None:
-    """Remove the files at a path whose data is all in the copy, and folders that become empty."""
+    """Remove the files at or below `path` whose data is all in the backup `copy`, and the folders
+    that become empty."""
     with suppress(OSError):
         if _kind(path) == _kind(copy) == stat.S_IFDIR:
             for name in os.listdir(copy):
@@ -185,7 +195,8 @@ def _kind(path: str) -> int:
 
 
 def _holds(path: str, copy: str) -> bool:
-    """Return whether a file begins with all the data of a copy, or is an equal link."""
+    """Return whether the file at `path` begins with all the data of the backup `copy`. Symbolic
+    links must have the same target."""
     if (kind := _kind(copy)) != _kind(path) or kind == stat.S_IFDIR:
         return False
     if kind != stat.S_IFREG:

@@ -30,7 +30,8 @@ Runnable = Sequence[str] | Callable[[], object]
 
 
 class CrashSettings(Record):
-    """The flags of `engine crash`. A number is 0 if it was not given."""
+    """Settings of a crash test, as the flags of `engine crash` give them. For `seed`, `workers`,
+    `timeout` and `replay`, 0 means that the flag was not given."""
 
     folder: str
     program: Runnable
@@ -74,7 +75,8 @@ class CrashSettings(Record):
         return self._replace(folder=folder)
 
     def ignores(self, path: str) -> bool:
-        """Return whether a pattern matches a relative path, its name or one of its folders."""
+        """Return whether one of the `ignore` patterns matches a relative path, its file name, or
+        one of its folders."""
         return any(fnmatchcase(f"/{path}/", f"*/{os.path.normpath(one)}/*") for one in self.ignore)
 
     def without_ignored(self, state: State) -> State:

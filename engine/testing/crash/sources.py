@@ -1,4 +1,5 @@
-"""The context of an operation: the line of Python that made it, and the output before it."""
+"""Captures the context of a file operation: the line of Python that made it, and what the program
+had printed by then."""
 
 from __future__ import annotations
 
@@ -19,7 +20,9 @@ from engine.testing.crash.tree import Source, Undecided
 
 OUTPUT_BYTES_MAX = 64 << 20
 BUFFERING_VARIABLE, BUFFERED, UNBUFFERED = "PYTHONUNBUFFERED", "00", "01"
-"""Python reads these values as numbers. Their spelling distinguishes them from the user's own."""
+"""Environment variable that controls Python's output buffering, and the two values that the test
+gives it. Python reads them as 0 and 1; the leading zero tells them apart from a value that the user
+has set."""
 ENVIRONMENT_FIELD = 47
 """The index of `env_start` in /proc/PID/stat, after the program's name."""
 FRAME = r'(?m)^  File "(.*)", line (\d+) in (.*)$'
@@ -30,7 +33,8 @@ FORWARDING = r"return (?!open\()\w+\(.*\*args"
 
 
 class Stacks(Closeable):
-    """The file to which Python processes write a stack on request."""
+    """File to which traced Python processes dump a thread's stack when the recorder signals
+    them."""
 
     def __init__(self, path: str) -> None:
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
@@ -39,8 +43,12 @@ class Stacks(Closeable):
         self.variables = {STACK_VARIABLE: path, "PYTHONPATH": ":".join(filter(None, folders))}
 
     def source_of(self, call: StoppedCall) -> Generator[int, int | None, Source]:
-        """Return the program that has made a system call, and for Python the source line. To get
-        that line, yield the signal that makes the process dump its stack."""
+        """Return the name of the program that made a system call and, if it is Python, the source
+        line.
+
+        This is a generator for use in an observer. To get the line, it yields the signal that makes
+        the process dump its stack.
+        """
         status = read_proc(f"{call.proc}/status", 1 << 16)
         program = os.fsdecode(status.partition(b"\n")[0].removeprefix(b"Name:\t"))
         blocked, caught = (int(one, 16) for one in re.findall(rb"\nSig(?:Blk|Cgt):\t(.*)", status))
@@ -77,8 +85,11 @@ def _users_frame(program: str, stack: bytes) -> Source:
 
 
 class PrintedOutput(Closeable):
-    """Pipes for a program's stdout and stderr, which send SIGIO. A file would be truncated by
-    `> /dev/stderr`."""
+    """Captures a program's stdout and stderr through pipes, which send SIGIO to this process when
+    data arrives.
+
+    Files would not do, because `> /dev/stderr` in a script truncates them.
+    """
 
     def __init__(self) -> None:
         self.streams = bytearray(), bytearray()
@@ -90,9 +101,13 @@ class PrintedOutput(Closeable):
             fcntl.fcntl(fd, fcntl.F_SETFL, os.O_NONBLOCK | os.O_ASYNC)
 
     def set_buffering(self, pid: int, folder: str) -> None:
-        """Let a starting Python print at once to these pipes, and buffer as usual if its output is
-        redirected. The variable is set in each process, since a child would inherit one value,
-        and `sitecustomize` is not loaded with -S or another PYTHONPATH."""
+        """Make a starting Python process unbuffered if it prints to these pipes, and leave it
+        buffered if its output is redirected.
+
+        The value of PYTHONUNBUFFERED is patched in the memory of each process. An inherited value
+        could not differ between processes, and `sitecustomize` is not loaded with -S or another
+        PYTHONPATH.
+        """
         with suppress(OSError), open(f"/proc/{pid}/environ", "rb") as environment:
             ours = f"\0{BUFFERING_VARIABLE}=({BUFFERED}|{UNBUFFERED})\0".encode()
             if not (found := re.search(ours, b"\0" + environment.read())):
@@ -108,7 +123,8 @@ class PrintedOutput(Closeable):
                     memory.write(value)
 
     def read(self) -> tuple[int, int]:
-        """Empty the pipes, and return the bytes of whole lines in each stream so far."""
+        """Read all pending output, and return how many bytes of complete lines stdout and stderr
+        have each received so far."""
         for index, stream in enumerate(self.streams):
             with suppress(BlockingIOError):
                 while data := os.read(self._ends[index], 1 << 16):

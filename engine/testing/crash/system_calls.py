@@ -1,4 +1,5 @@
-"""Linux's system calls for files, on x86-64 and arm64, and a seccomp filter that stops at some."""
+"""Table of Linux's file system calls on x86-64 and arm64, and a seccomp filter that stops a traced
+program at chosen ones."""
 
 from __future__ import annotations
 
@@ -11,7 +12,8 @@ from engine.record import Record
 from engine.testing.crash.python_site.sitecustomize import STACK_FD
 
 ARCHITECTURES = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7}
-"""Their numbers for seccomp, in the order of the table's columns."""
+"""Number by which seccomp identifies each supported architecture, in the order of the columns of
+`TABLE`."""
 MACHINE = os.uname().machine
 
 TABLE = """
@@ -81,7 +83,9 @@ execve            59 221  look      path
 tkill            200 130  own
 seccomp          317 277  own
 """
-"""Name, numbers, verb, and the arguments that matter; * marks a pointer to a number."""
+"""One system call per line: its name, its numbers on x86-64 and arm64, its verb (the kind of
+operation), and the names of its arguments. `_` is an unused argument, and `*` marks a pointer to a
+number."""
 
 
 class SystemCall(Record):
@@ -115,7 +119,8 @@ def call_libc(name: str, *arguments: object) -> None:
 
 
 def _decision(call: SystemCall, with_reads: bool) -> list[tuple[int, int, int, int]]:
-    """Return the filter's instructions for a call, which let its frequent harmless uses pass."""
+    """Return the BPF instructions that decide whether the tracer stops at a system call. Frequent
+    harmless uses, such as opening a file for reading, pass without a stop."""
 
     def load(argument: str) -> tuple[int, int, int, int]:
         return LOAD, 0, 0, 16 + 8 * call.arguments.index(argument)
@@ -140,8 +145,11 @@ def _decision(call: SystemCall, with_reads: bool) -> list[tuple[int, int, int, i
 
 
 def install_filter(verbs: Container[str]) -> None:
-    """Make this process and its descendants stop for their tracer at the calls with these verbs,
-    and at all calls of another architecture. Raises OSError."""
+    """Install a seccomp filter that stops this process and its descendants for their tracer.
+
+    It stops at the system calls that have one of these verbs in `TABLE`, and at all calls of a
+    foreign architecture. Raises OSError.
+    """
     program = [(LOAD, 0, 0, 4), (EQUALS, 1, 0, ARCHITECTURES[MACHINE]), STOP, (LOAD, 0, 0, 0)]
     for number, call in CALLS.items():
         if call.verb in verbs:

@@ -30,7 +30,8 @@ CALL_INFO = struct.Struct("4xI16x7q")
 RESULT_REGISTER, *ARGUMENT_REGISTERS = (
     (10, 14, 13, 12, 7, 9, 8) if MACHINE == "x86_64" else (0, 0, 1, 2, 3, 4, 5)
 )
-"""Their indexes in `user_regs_struct`: rax, and rdi, rsi, rdx, r10, r8, r9; or x0, and x0 to x5."""
+"""Indexes in `user_regs_struct` of the registers for a system call's result and arguments. On
+x86-64 they are rax, and rdi, rsi, rdx, r10, r8, r9. On arm64 they are x0, and x0 to x5."""
 WAKE_SIGNALS = (signal.SIGCHLD, signal.SIGIO)
 IDLE_SECONDS = 0.05
 PATH_BYTES = 4096
@@ -38,9 +39,13 @@ AF_UNIX = b"\1\0"
 
 EXECUTE, EXECUTE_BESIDE_OTHERS = 0, -1
 Observation = Generator[int, int | None, None]
-"""Starts before a call. `yield EXECUTE` returns the call's result, or None if its thread died;
-EXECUTE_BESIDE_OTHERS is for a call that may wait for another thread. Afterwards, yielding a signal
-sends it to the thread, and returns when the handler has."""
+"""Generator with which an observer follows one system call. It is started before the call executes.
+
+`yield EXECUTE` runs the call and returns its result, or None if the thread died. `yield
+EXECUTE_BESIDE_OTHERS` does the same without holding up other threads, for a call that may wait for
+one of them. After the call, yielding a signal number sends that signal to the thread, and resumes
+once its handler has returned.
+"""
 
 
 def require_tracing() -> None:
@@ -61,7 +66,8 @@ def wait_for_children() -> None:
 
 
 def read_proc(path: str, size: int = 4096, offset: int = 0) -> bytes:
-    """Read a file of /proc. Raises ProcessLookupError if its subject is gone, PermissionError."""
+    """Read a file in /proc. Raises ProcessLookupError if the process or the requested data is gone,
+    or PermissionError."""
     try:
         fd = os.open(path, os.O_RDONLY)
         try:
@@ -75,8 +81,11 @@ def read_proc(path: str, size: int = 4096, offset: int = 0) -> bytes:
 
 
 class StoppedCall:
-    """A system call at which a thread is stopped. Methods raise ProcessLookupError if the thread
-    was killed, or if an argument is invalid, so that the call fails."""
+    """A system call at which a traced thread is stopped.
+
+    Methods raise ProcessLookupError if the thread was killed. They also raise it for an invalid
+    argument, which would make the call fail anyway.
+    """
 
     def __init__(self, thread: int, number: int, values: list[int]) -> None:
         self.thread, self.proc = thread, f"/proc/{thread}"
@@ -93,7 +102,8 @@ class StoppedCall:
         return ctypes.c_int(value).value if name.endswith("fd") else value
 
     def path(self, prefix: str = "") -> str:
-        """Return a path by which the tracer reaches the call's file, or with "new_" its second."""
+        """Return a path under which the tracer can reach the file that the call refers to. With the
+        prefix "new_", return the target of a rename or link."""
         text = b""
         if pointer := self._values.get(f"{prefix}path"):
             text = read_proc(f"{self.proc}/mem", PATH_BYTES, pointer)
@@ -110,7 +120,7 @@ class StoppedCall:
         return f"{self.proc}/{start}/{path}".rstrip("/")
 
     def position_and_flags(self) -> tuple[int, int]:
-        """Return the state of the call's descriptor."""
+        """Return the file position and the open flags of the descriptor that the call uses."""
         words = read_proc(f"{self.proc}/fdinfo/{self.number('fd')}").split()
         return int(words[1]), int(words[3], 8)
 
@@ -120,8 +130,10 @@ class StoppedCall:
 
     @contextmanager
     def replacing(self, name: str, value: int) -> Iterator[None]:
-        """Give the kernel another argument for a call that the block executes. The program gets its
-        own back, since compiled code may use that register again."""
+        """Replace one argument of the system call while the block executes that call.
+
+        The original value is restored afterwards, since compiled code may use that register again.
+        """
         register = ARGUMENT_REGISTERS[self._names.index(name)]
         self._set_register(register, value)
         yield
@@ -137,7 +149,8 @@ class StoppedCall:
 
 
 class CallObserver:
-    """Sees the calls with its `verbs`. Its exceptions end the program."""
+    """Base class for objects that a `Tracer` notifies of system calls. `verbs` selects the kinds of
+    calls. An exception in an observer kills the traced program."""
 
     verbs: frozenset[str] = frozenset()
 
@@ -149,16 +162,18 @@ class CallObserver:
         return False
 
     def before_program(self, pid: int) -> None:
-        """Prepare a process that has loaded a program, and has not run any of it."""
+        """Hook that is called after a process has done an `exec`, before the new program runs."""
 
     def idle(self) -> None:
-        """Do other work; called before each wait."""
+        """Hook that is called each time before the tracer waits for the traced processes."""
 
 
 class Tracer:
-    """Tracer of one run. Its process must have one thread, and no other children.
+    """Runs a program once under ptrace. The calling process must have one thread and no other
+    children.
 
-    `timeout` limits the run, and `grace` the time for which others may outlive the first process.
+    `timeout` limits the run. `grace` limits how long other processes may outlive the program's main
+    process.
     """
 
     def __init__(self, observer: CallObserver, timeout: float = inf, grace: float = inf) -> None:
@@ -172,12 +187,16 @@ class Tracer:
         self._active = 0
         """The thread whose call is being executed."""
         self._waiting: dict[int, int] = {}
-        """The status of each thread that is stopped until then."""
+        """Threads that are held stopped while another thread's call is executed, each with its
+        `waitpid` status."""
         self._info = ctypes.create_string_buffer(CALL_INFO.size)
 
     def run(self, start: Callable[[], object]) -> int | None:
-        """Call `start`, which executes a program or exits, in a child. When all traced processes
-        have ended, return its exit code, or None after the timeout. Raises Undecided."""
+        """Fork a traced child that calls `start`, which must execute a program or exit.
+
+        Wait until all traced processes have ended. Return the child's exit code, or None after a
+        timeout. Raises Undecided if the program cannot be traced.
+        """
         require_tracing()
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, WAKE_SIGNALS)
         try:

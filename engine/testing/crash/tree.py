@@ -13,29 +13,34 @@ from engine.testing.crash.contents import Contents
 
 ROOT = 1
 BYTES_MAX = 1 << 30
-"""Limit for the folder at the start, and for the data that the program writes. Pages of
-zeros do not count."""
+"""Size limit for the folder at the start of a test, and for the data that the program writes. Pages
+of zeros do not count."""
 NEW, ATTRIBUTES = -1, -2
 NO_CONTENTS = Contents()
 
 Step = tuple[int, int, Any]
-"""A kind, a node (a file or a folder, whatever its names are), and for each kind:
+"""One elementary change of a `Tree`: (kind, node, detail). A node is the ID of a file or folder.
 
-* NEW: the durable contents of a node that has no name yet: `Contents`, or nodes by name;
-* ATTRIBUTES: `Attributes`; WRITE: (offset, `Contents`); CUT: the size;
-* SYNC: (offset, length), or None for the whole node; node 0 stands for all;
-* the journal's other kinds: `Binding`s, which change together.
+The detail depends on the kind:
+
+* NEW: the durable contents of a node that has no name yet: `Contents`, or a folder's nodes by name;
+* ATTRIBUTES: the new `Attributes`; WRITE: (offset, `Contents`); CUT: the new size;
+* SYNC: (offset, length), or None for the whole node; node 0 means all nodes;
+* changes of names, such as RENAME: a list of `Binding`s that change together.
 """
 Attributes = tuple[int, int, int, int]
 """Mode, user, group, and the time of modification in nanoseconds."""
 Binding = tuple[int, str, int, int]
-"""A folder, a name in it, and the node of that name before and afterwards; 0 is none."""
+"""Change of one directory entry: the folder's node ID, the name, and the IDs of the node that has
+this name before and afterwards. 0 means no node."""
 State = dict[str, tuple[int, Attributes, Contents]]
-"""Node, attributes and contents by relative path. A folder precedes its entries; "" is the root."""
+"""Contents of a folder at one moment: (node ID, attributes, contents) by relative path. A folder
+precedes its entries, and "" is the root."""
 
 
 class Undecided(OutcomeUnknown):
-    """Error that prevents a verdict. Its message is the reason, as a clause after a colon."""
+    """Error that prevents a crash test from reaching a verdict. Its message is a lower-case clause,
+    because the report prints it after a colon."""
 
 
 class Source(Record):
@@ -59,7 +64,8 @@ class FileOperation(Record):
     new_path: str
     steps: Sequence[Step]
     printed: tuple[int, int]
-    """Bytes of stdout and stderr that were printed before it took effect."""
+    """Numbers of bytes that the program had printed to stdout and stderr before the operation took
+    effect."""
     source: Source = Source()
 
     def __str__(self) -> str:
@@ -90,7 +96,11 @@ def bind(entries: dict[str, int], name: str, node: int) -> None:
 
 
 class Tree:
-    """Nodes with their attributes, and contents (for a symbolic link its target) or entries."""
+    """A folder in memory. Each file or folder in it is a node with a number, like an inode.
+
+    Every node has `attributes`. A folder has `entries`; other nodes have `contents`, which for a
+    symbolic link are its target.
+    """
 
     def __init__(self) -> None:
         self.attributes: dict[int, Attributes] = {}
@@ -127,7 +137,8 @@ class Tree:
                 bind(self.entries[folder], name, new)
 
     def frozen(self, node: int) -> Contents:
-        """Return a node's contents: the same object, which keeps its hash, until they change."""
+        """Return a file's contents as an object that later changes do not modify. Until the file
+        changes it is the same object, so its cached hash is reused."""
         self._unshared.discard(node)
         return self.contents.get(node, NO_CONTENTS)
 
@@ -149,7 +160,8 @@ class Tree:
 
 
 def digest(state: State) -> int:
-    """Return a hash of names, hard links, modes and contents, which forked processes agree on."""
+    """Return a hash of a folder's names, hard links, modes and contents. It is comparable only
+    between processes that were forked from each other."""
     first: dict[int, str] = {}
     items = state.items()
     return hash(tuple([(p, first.setdefault(n, p), of[0], data) for p, (n, of, data) in items]))

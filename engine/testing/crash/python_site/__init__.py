@@ -1,1 +1,2 @@
-"""A folder for the PYTHONPATH of a recorded program."""
+"""Folder that is put on the PYTHONPATH of a recorded program, so that Python loads its
+`sitecustomize`."""

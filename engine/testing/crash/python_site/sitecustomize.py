@@ -1,6 +1,9 @@
-"""Lets the recorder ask any Python 3 for the stack of a thread, also while that runs code in C.
+"""Makes a traced Python program dump a thread's stack on request, even while the thread runs C
+code.
 
-It hides another `sitecustomize`, and so imports that too. It imports nothing of engine.
+The recorder uses the stack to find the source line of a file operation. This module must work in
+any Python 3, so it imports nothing from engine. It shadows any other `sitecustomize`, and therefore
+imports that one too.
 """
 
 import os
@@ -8,13 +11,16 @@ import sys
 
 STACK_VARIABLE = "ENGINE_CRASH_STACKS"
 STACK_FD = 1023
-"""The seccomp filter lets writes to this descriptor pass, since a stack takes hundreds."""
+"""Descriptor to which stacks are dumped. The tracer does not stop at writes to it, because one dump
+takes hundreds of writes."""
 STACK_SIGNAL = 23
-"""SIGURG, which does nothing to a process that has dropped the handler."""
+"""Signal that asks a thread to dump its stack: SIGURG. It is ignored by default, so it cannot kill
+a process that has removed the handler."""
 
 
 def register() -> None:
-    """Append the stack of a thread to the recorder's file whenever it gets the signal."""
+    """Install a handler that appends a thread's stack to the recorder's file whenever the thread
+    receives `STACK_SIGNAL`."""
     try:
         import faulthandler
 
