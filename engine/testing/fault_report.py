@@ -1,4 +1,6 @@
-"""The result of a fault test and its folder of evidence, which are alike for all six tests.
+"""The report and the evidence folder that all six kinds of fault tests share.
+
+They are the tests of a store, a replicated class, a client program, a server, a job and files.
 
 A command uses them with three functions of `engine_cmd.instruments.reporting`:
 
@@ -43,9 +45,10 @@ class FaultReport(Record):
     evidence: str
     """The folder of evidence, or "" if none is kept."""
     repeat: str
-    """The line for a shell that repeats the run, or "" if there is none, as in a fixture."""
+    """Shell command that repeats the run; "" if there is none, as in a pytest fixture."""
     own_keys: Mapping[str, object]
-    """The JSON keys of this kind of test. They may have a more exact `error` than the reason."""
+    """JSON keys that are specific to this kind of test. They may override `error`, which by default
+    repeats `reason`."""
 
     def lines(self) -> list[str]:
         """Return the details, and the last lines that all tests have in common."""
@@ -73,13 +76,14 @@ class FaultReport(Record):
 
 
 class EvidenceFolder:
-    """The folder in which a fault test leaves histories, logs and files.
+    """The folder in which a fault test leaves histories, logs and files. Raises EngineError.
 
-    The folder that the user has `given` is created at once, and stays. It must be empty, unless
-    `may_have_files`. Without one, a folder `NAME-…` is created in `parent` when it is needed, and
-    is removed at the end of the `with` block unless it is kept. If `parent` is None or cannot be
-    written, that folder is among the temporary files: choose that if the working directory is
-    under test. Raises EngineError.
+    If the user has `given` a folder, it is created at once and never removed. It must be empty,
+    unless `may_have_files`.
+
+    Otherwise a folder `NAME-…` is created in `parent` on first use. It is removed at the end of the
+    `with` block, unless `keep` has kept it. If `parent` is None or cannot be written, the folder is
+    created among the temporary files. Pass None if the working directory is under test.
     """
 
     def __init__(
@@ -97,7 +101,7 @@ class EvidenceFolder:
             raise _cannot_create(given, error) from None
 
     def create(self) -> str:
-        """Return the path of the folder, which exists from now on."""
+        """Create the folder if it does not exist yet, and return its path."""
         if not self._path:
             parent = self._parent if self._parent and os.access(self._parent, os.W_OK) else None
             try:
@@ -108,7 +112,8 @@ class EvidenceFolder:
         return self._path
 
     def keep(self, is_needed: bool) -> str:
-        """Keep the folder if it is needed or was given, and return its path; otherwise ""."""
+        """Keep the folder after the test if `is_needed` is true or the user has named it. Return
+        its path if it is kept, or else ""."""
         self._is_kept |= is_needed
         return self.create() if self._is_kept else ""
 
@@ -119,7 +124,8 @@ class EvidenceFolder:
         if self._path and not self._is_kept:
             shutil.rmtree(self._path, ignore_errors=True)
         elif error_type and self._is_new:
-            with suppress(OSError):  # it has files: only a run that could not start leaves nothing
+            # Remove the folder only if it is empty, as it is after a run that could not start.
+            with suppress(OSError):
                 os.rmdir(self._path)
 
 

@@ -1,7 +1,8 @@
-"""Random calls of a replicated class, made from the annotations of its methods.
+"""Generates random calls of a replicated class from the annotations of its methods.
 
-Values come from small sets, so that calls meet at the same keys. For a parameter without an
-annotation or a default, texts and integers are tried on an object of this process.
+Values come from small sets, so that different calls often use the same keys. If a parameter has
+neither an annotation nor a default, both strings and integers are tried on a local object, and the
+type that fails less often is used.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ TRIAL_CALLS, TRIALS_MAX, DEPTH_MAX = 12, 32, 4
 
 Draw = Callable[[Random], Any]
 CallSource = Callable[[Random], tuple[str, bytes]]
-"""Returns a method and its encoded arguments."""
+"""Function that draws a random call: it returns the name of a method and its encoded arguments."""
 
 _SIMPLE: dict[Any, Draw] = {
     NoneType: lambda _: None,
@@ -76,7 +77,8 @@ def _draw_for(hint: Any, depth: int = 0) -> Draw:
 
 
 class MethodCalls:
-    """Draws the arguments of one method. Raises UsageError if a type is not known."""
+    """Draws random arguments for one method. Raises UsageError if it cannot make values of a
+    parameter's type."""
 
     def __init__(self, definition: ReplicatedClass, method: str) -> None:
         self._definition, self._method = definition, method
@@ -109,7 +111,8 @@ class MethodCalls:
         return pack_arguments(self._definition, self._method, tuple(arguments), keywords)
 
     def choose_types(self, instance: Any) -> None:
-        """Give the untyped parameters the types with which the fewest calls on an object fail."""
+        """Choose `str` or `int` for each parameter without a type, so that the fewest trial calls
+        on `instance` fail."""
 
         def failures(kinds: tuple[type, ...]) -> tuple[int, int]:
             self.draws |= {n: _SIMPLE[kind] for n, kind in zip(self.untyped, kinds, strict=True)}
@@ -124,7 +127,7 @@ class MethodCalls:
 
 
 def generated_calls(definition: ReplicatedClass) -> CallSource:
-    """Return a source of calls of all methods. Raises UsageError."""
+    """Return a function that draws a random call of any method of the class. Raises UsageError."""
     methods = {name: MethodCalls(definition, name) for name in definition.methods}
     instance, names = definition.create(), list(methods)
     for calls in methods.values():
@@ -138,9 +141,11 @@ def generated_calls(definition: ReplicatedClass) -> CallSource:
 
 
 def calls_of_function(definition: ReplicatedClass, name: str) -> CallSource:
-    """Return a source of calls that uses the function of `--calls`, which takes a `Random` and
-    returns `(method, argument, …)`. Raises UsageError, now or at a later call, if that function is
-    missing, fails or returns something else."""
+    """Return a function that draws calls by using the user's function `name`, given with `--calls`.
+
+    The user's function takes a `Random` and returns `(method, argument, …)`. If it is missing,
+    fails or returns something else, UsageError is raised, here or at a later draw.
+    """
     function = definition.codec.find("", name)
     if not callable(function):
         raise UsageError(f"The module of {definition.name} has no function {name}, for --calls.")

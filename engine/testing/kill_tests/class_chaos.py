@@ -1,7 +1,8 @@
 """Runs a replicated class under the faults of `engine.testing.chaos` (`engine chaos CLASS`).
 
-Clients make random calls and record them in `history.jsonl`. The class fails if its replicas
-differ, if the history is not that of a single object, or if replays of it differ (`class_replay`).
+Clients make random calls and record them in `history.jsonl`. The class fails the test if its
+replicas differ, if no single object could have given the recorded answers, or if two replays of the
+history differ (`class_replay`).
 """
 
 from __future__ import annotations
@@ -37,9 +38,11 @@ from engine.verify.history import Operation
 from engine.waiting import Deadline
 
 CLIENTS = 4
-"""Number of clients that use every replica. Each replica also has one that sends only queries."""
+"""Number of clients that may use every replica. In addition, each replica has a client of its own
+that sends only queries."""
 FURTHER_CALLS = 300
-"""Number of calls that replays add to the history, which is short if the group halts at once."""
+"""Number of random calls that are appended to the history before it is replayed. The recorded
+history alone is too short if the replicas halted early."""
 REPLAY_SECONDS = 120.0
 
 
@@ -61,7 +64,8 @@ class ClassChaosRun(ChaosRun):
     ) -> None:
         super().__init__(config, on_progress)
         self.definition, self._import_name, self._calls = definition, import_name, calls
-        # A replica whose replay differs has to run, so that the others can name the command.
+        # A replica must start even if the replay of its log gives another state, so that the group
+        # can detect the difference and name the command.
         self.serve_flags = "--class", import_name, "--accept-replay"
         self.history = self.folder / "history.jsonl"
         self.raised: Counter[str] = Counter()
@@ -73,7 +77,8 @@ class ClassChaosRun(ChaosRun):
         super().run()
         if not self.stopped:
             self.shared.guard(self._replay)
-        # Only a class whose replays agree is a model: its methods have run in this process before.
+        # The class can serve as its own model only if its replays agree, because its methods have
+        # already run in this process and may have changed global state.
         if not self.stopped and not self.shared.violations:
             self.shared.guard(self._check_history)
         if self.shared.thread_errors:
@@ -141,7 +146,8 @@ class ClassChaosRun(ChaosRun):
                     self._count_outcome(method, operation.result)
 
     def _count_outcome(self, method: str, outcome: Outcome) -> None:
-        """Count an exception. Raises Violation for an outcome that shows a defect of the class."""
+        """Count a call if it raised an exception. Raises Violation if the outcome is
+        `MethodFailed`, which shows a defect of the class."""
         exception, data = outcome
         self.raised[method] += bool(exception)
         if exception == MethodFailed.__name__:
@@ -179,7 +185,8 @@ class ClassChaosRun(ChaosRun):
         self._raise_if_repaired()
 
     def _raise_if_repaired(self) -> None:
-        """Raise WrongData if a replica has differed from the majority."""
+        """Raise WrongData if the replicas' logs show that one of them differed from the majority
+        and was repaired."""
         logs = sorted((self.folder / "replicas").glob("*.log"))
         text = "".join(log.read_text("utf-8", "replace") for log in logs)
         if f" {REPAIRED}: " in text and (found := re.search(f"{DIFFERS}: (.*)", text)):
@@ -187,7 +194,8 @@ class ClassChaosRun(ChaosRun):
             raise WrongData(f"{name} is not deterministic, and a replica was repaired: {found[1]}.")
 
     def _await_halt(self) -> None:
-        """Raise WrongData with the command's name if a halt or a repair comes in time."""
+        """Wait for the replicas to detect that they differ, and to halt or repair one. If they do
+        so in time, raise WrongData with their message, which names the command."""
         timeout = self._recovery_timeout()
         deadline, request = Deadline(timeout, POLL_SECONDS), prepare_commands([b""], [b""])
         with Store([*map(self.group.client_address, self.group.names)], timeout=timeout) as store:
@@ -201,7 +209,8 @@ class ClassChaosRun(ChaosRun):
                     return
 
     def _check_traffic(self) -> None:
-        """Raise Undecided if the calls or the faults have tested nothing."""
+        """Raise Undecided if the run tested nothing: every command raised an exception, or the
+        faults had no effect."""
         done = self.shared.acknowledged
         idle = [name for name in self.definition.methods if done[name] == self.raised[name]]
         advice = "annotate the parameters, or give --calls"
@@ -211,7 +220,8 @@ class ClassChaosRun(ChaosRun):
         self._check_faults()
 
     def _check_history(self) -> None:
-        """Check that one object gives all answers, in the order of their revisions."""
+        """Check that a single object gives the recorded answers when the calls are applied in the
+        order of their revisions."""
         model = ClassModel(self.definition)
         with self.history.open("rb") as file:
             operations = model.read_history(file, str(self.history))

@@ -37,18 +37,23 @@ from engine.verify.history import Operation
 
 HASH_SEEDS = ("1", "1", "2", "3")
 CHECKED_CALLS, CHECK_INTERVAL = 500, 100
-"""The object is encoded after each of the first calls, and then at this interval."""
+"""A replay checksums the object's state after each of the first `CHECKED_CALLS` calls, and then
+after every `CHECK_INTERVAL` calls."""
 _CLOCKS = {"time", "monotonic", "perf_counter", "localtime", "gmtime", "strftime", "process_time"}
 _DATES = {"datetime.now", "datetime.utcnow", "datetime.today", "date.today"}
 _PROCESS = {"getpid", "id", "gethostname", "getcwd", "open"}
 
 Step = list[Any]
-"""Method, the checksum of its outcome, and that of each attribute after it, or None."""
+"""One call in a replay: [method name, checksum of its outcome, checksums of the object's attributes
+afterwards]. The last item is None if the state was not checked."""
 
 
 class Diagnosis(Record):
-    """`cause` explains a difference between replays, or is "". `suspects` are calls and changes
-    that can make replicas differ, whether or not they did."""
+    """Result of replaying a history in several processes.
+
+    `cause` explains why the replays differ, and is "" if they agree. `suspects` describes code that
+    could make replicas differ, such as a call of a clock, whether or not it did.
+    """
 
     cause: str
     suspects: list[str]
@@ -127,9 +132,11 @@ class Replay:
         self.definition = load_class(class_name)
         self._home, self._method = self.definition.cls.__module__, "__init__"
         self.reads: dict[str, str] = {}
-        """First call of a clock or the like, by method."""
+        """For each method, a description of its first call of a clock, a random generator or
+        another function whose result differs between processes."""
         self.changes: dict[str, str] = {}
-        """First change of each global variable or class attribute."""
+        """For each global variable or class attribute that a method has changed, a description of
+        the first change."""
         model = ClassModel(self.definition)
         with open(history, "rb") as file:
             operations = model.read_history(file, history)
@@ -201,7 +208,8 @@ def _source_of(function: Any) -> str:
 
 
 def main(class_name: str, history: str, *options: str) -> None:
-    """Print the steps of a replay as JSON; with `--all` also those of the other replays."""
+    """Replay a history, and print its steps as JSON. With `--all`, also replay it on a second
+    object, and on one that is saved and reloaded between calls."""
     parent_death_signal(9)
     with redirect_stdout(sys.stderr):
         replay = Replay(class_name, history)

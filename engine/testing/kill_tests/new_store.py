@@ -2,7 +2,8 @@
 
     python -m engine.testing.kill_tests.new_store FOLDER REPLICAS GROUPS
 
-It runs as a child of the keeper, so that the folders for sockets are created in the keeper's own.
+It runs as a child of the store's helper process (`chaos.keeper`), so that the folders for sockets
+are created inside the helper's temporary folder and removed with it.
 """
 
 from __future__ import annotations

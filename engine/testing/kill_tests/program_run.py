@@ -1,8 +1,8 @@
 """Runs any program against a temporary store under faults (`engine chaos -- COMMAND`).
 
-The proxy aims the faults of clients at the program's requests
-(`engine.testing.chaos.client_faults`). Beside those, this module injects faults of the replicas
-from the first request on, one after the other, and starts the program again after a kill.
+The proxy injects faults into the program's requests (`engine.testing.chaos.client_faults`). This
+module adds faults of the replicas, one at a time, starting at the program's first request. It also
+restarts the program when a fault has killed it.
 """
 
 from __future__ import annotations
@@ -35,12 +35,13 @@ KINDS = (
     *("kill", "pause", "lost-disk", "lead"),
     *("isolate", "split", "one-way", "delay", "weather", "resets:peers"),
 )
-"""Faults of the replicas by default."""
+"""Kinds of faults that are injected into the replicas by default."""
 CLIENT_KINDS = tuple(FREQUENCIES)
 KILL_KINDS = (KILL_BEFORE, KILL_AFTER)
 FURTHER_KINDS = (NO_FAULT, "bridge", "ring", "one-link", "snapshot", "move")
 FIRST_KIND = "kill:leader"
-"""The first fault by default: a short program may see no other."""
+"""Fault of the replicas that comes first by default, because a short program may end before the
+second."""
 REQUEST_COUNTERS = ("read_requests", "write_requests", "rejected")
 MOVED_SHARDS, MOVE_SECONDS = 3, 60
 CALM_SECONDS = 0.1
@@ -52,7 +53,8 @@ STOP_SECONDS = 3.0
 
 
 def program_kinds(only: Sequence[str], *, sharded: bool, restart: bool = False) -> list[str]:
-    """Return the kinds of faults for a program: these, or the default ones. Raises UsageError."""
+    """Return the kinds of faults to use for a program: those named in `only`, or else the default
+    ones. Raises UsageError."""
     kinds = [kind for name in only for kind in _kinds_named(name)]
     has_kills = any(kind in KILL_KINDS for kind in kinds)
     if has_kills and not restart:
@@ -82,8 +84,11 @@ def program_faults(seed: int, kinds: Sequence[str], seconds: float) -> Iterator[
 
 
 class InjectedFault(Record):
-    """A fault `at` seconds after the start of the program, the replicas that it was aimed at, and
-    the number of the program's requests until the recovery."""
+    """A fault of the replicas that began `at` seconds after the start of the program.
+
+    `replicas` are its targets. `requests` is the number of requests that the group received between
+    its start and the recovery.
+    """
 
     at: float
     kind: str
@@ -94,8 +99,12 @@ class InjectedFault(Record):
 
 
 class ProgramRun:
-    """One run of a program: call `run` once. `on_fault` is called when a fault of replicas has
-    begun, `on_recovery` when it is over, and `on_event` with each of `events`."""
+    """One run of a user's program against a store under faults. Call `run` once.
+
+    `on_fault` is called when a fault of the replicas has begun, and `on_recovery` when it is over.
+    `on_event` is called for each fault that is injected into the program's requests, and for each
+    error that the program meets.
+    """
 
     def __init__(
         self,
@@ -110,12 +119,14 @@ class ProgramRun:
         self._proxy = store.groups[1].proxy
         self._groups = {n: group for n, group in store.groups.items() if n != CONTROLLER}
         self._counters: dict[int, int] = {}
-        """Last number of requests of each process, by its ID."""
+        """Request count that each replica process last reported, by process ID."""
         self.requests = dict.fromkeys(self._groups, 0)
-        """Number of requests to each group; those just before a kill are missing."""
+        """Number of requests that each group has received. Requests just before a replica was
+        killed are not counted."""
         self.faults: list[InjectedFault] = []
         self.events: list[ClientEvent] = []
-        """Faults of clients and errors of the program, in seconds since its first start."""
+        """Faults injected into the program's requests, and the errors that it met. Their times are
+        in seconds since the program's first start."""
         self.request_count = 0
         """Number of requests that the program has sent, whether or not they arrived."""
         self.exit_code: int | None = None
@@ -128,14 +139,18 @@ class ProgramRun:
         self._deadline = inf
 
     def aim_at_requests(self, kinds: Sequence[str], seconds_max: float) -> None:
-        """Inject the faults of clients among these kinds from now on."""
+        """Tell the proxy to inject faults into the program's requests from now on. Kinds that are
+        faults of replicas are ignored."""
         self._proxy.clients("draw_faults", [*set(kinds) & set(CLIENT_KINDS)], seconds_max)
 
     def run(
         self, command: Sequence[str], streams: Sequence[int], faults: Iterator[Fault], until: float
     ) -> None:
-        """Run a command until it exits or the stop event is set. No fault begins later than `until`
-        seconds after the first. Raises EngineError if the store does not recover."""
+        """Run a command under faults until it exits or the stop event is set.
+
+        No fault begins later than `until` seconds after the program's first request. Raises
+        EngineError if the store does not recover.
+        """
         self._started_at = monotonic()
         self._start(command, streams)
         waiter = start_thread("waiter", partial(self._supervise, command, streams, until))
@@ -157,8 +172,8 @@ class ProgramRun:
         self._read_events()
 
     def check(self, line: str, streams: Sequence[int], stop: Callable[[], object]) -> int | None:
-        """Heal the store, run a line of the shell, and return its exit code; None if `stop` returns
-        true before."""
+        """Heal the store, run the user's check as a shell command, and return its exit code. Return
+        None if `stop()` becomes true first."""
         if self._nemesis:
             self._nemesis.heal()
         self._start(["/bin/sh", "-c", line], streams)

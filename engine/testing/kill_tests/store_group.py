@@ -16,7 +16,8 @@ STATUS_SECONDS = 2.0
 
 
 class StoreGroup(ReplicaGroup):
-    """The replicas that `cluster.json` in a folder lists, named by numbers from `first` on."""
+    """One group of a temporary store: the replicas that `cluster.json` in `folder` lists. Their
+    names are consecutive numbers, starting at `first`."""
 
     def __init__(
         self, folder: str, first: int, cluster: Cluster, flags: Sequence[str], factor: float
@@ -26,7 +27,8 @@ class StoreGroup(ReplicaGroup):
         self.redis_ports: dict[str, int] = {}
         """Ports at which the replicas listen for Redis clients."""
         self.proxy_ports: dict[str, int] = {}
-        """Ports of the proxy in front of those."""
+        """Ports at which the proxy accepts Redis clients and relays them to `redis_ports`, by
+        replica."""
         self._has_proxied_clients = False
         for name, replica in self._replicas.items():
             cluster.assign_address(name, replica.peers)
@@ -50,7 +52,8 @@ class StoreGroup(ReplicaGroup):
         return self._replicas[name].admin
 
     def proxy_clients(self) -> None:
-        """Let the proxy take the replicas' addresses for clients; call it before `start`."""
+        """Put the proxy in front of the replicas, so that it listens at the addresses that clients
+        know. Call this before `start`."""
         self._has_proxied_clients = True
         for name, replica in self._replicas.items():
             self.proxy.serve_native_clients(name, replica.client, self.client_address(name))

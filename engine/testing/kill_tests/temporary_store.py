@@ -1,9 +1,9 @@
 """`TemporaryStore`: a real store for the kill tests of a program; docs/instruments/kill-tests.md is
 its manual.
 
-The replicas are children of a keeper (`engine.testing.chaos.keeper`), which removes them and their
-files when the owner of the store ends in any way. The messages of replicas and of clients pass the
-fault proxy, which listens at the addresses that clients know.
+A helper process (`engine.testing.chaos.keeper`) starts the replicas. It removes them and their
+files when the process that created the store ends, in whatever way. The messages of replicas and of
+clients pass the fault proxy, which listens at the addresses that clients know.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ if TYPE_CHECKING:
 REPLICAS_MAX, GROUPS_MAX = 9, 16
 SEED_VARIABLE = "ENGINE_SEED"
 SEGMENT_BYTES = 1 << 20
-"""Size of a log segment. Each replica fills one in advance, and the default takes too long."""
+"""Size of a log segment in a temporary store. It is below the default because each replica
+preallocates a segment, which would take too long."""
 LEADER_SECONDS = 60.0
 POLL_SECONDS = 0.01
 LOG_LINES = 200
@@ -121,10 +122,12 @@ class TemporaryStore(Closeable):
         """The seed that chooses replicas for faults; pass it again to repeat the choices."""
         self._rng, self._lock, self._owner = Random(self.seed), RLock(), process_identity()
         self.groups: dict[int, StoreGroup] = {}
-        """Groups by number, for faults of `engine.testing.chaos.nemesis`."""
+        """The store's replica groups by number. Pass one to `engine.testing.chaos.nemesis.Nemesis`
+        for further kinds of faults."""
         self._paused: set[int] = set()
         self._sides: dict[int, int] = {}
-        """Side of each replica that a partition has cut off; all others are on side 0."""
+        """For each replica that a partition has cut off, a number that identifies its side.
+        Replicas on the same side reach each other; those not listed are on side 0."""
         self._events: list[str] = []
         self._last_logs, self._engine_has_proxy, self._engine_has_armed = "", proxy, False
         self._resources = ExitStack()
@@ -186,11 +189,11 @@ class TemporaryStore(Closeable):
                 raise EngineError(f"No store can be created in {self.keeper.folder}: {reason}.")
 
     def close(self) -> None:
-        """Kill all replicas and remove their files; a second call does nothing, and so does one in
+        """Kill all replicas and remove their files. A second call does nothing, nor does a call in
         a forked child.
 
-        A helper process does the same when your process ends, even by `kill -9`. Only if the helper
-        is killed too do two folders `engine-*` remain.
+        If your process ends without calling this, even by `kill -9`, a helper process cleans up.
+        Two temporary folders `engine-*` remain only if that helper is killed too.
         """
         if process_identity() == self._owner:
             with self._lock:
@@ -200,8 +203,8 @@ class TemporaryStore(Closeable):
                     self._close()
 
     def __exit__(self, *error: object) -> None:
-        """Close the store. Raises EngineError if a replica has crashed, which the others may have
-        hidden, also if the block has raised another exception."""
+        """Close the store, and raise EngineError if a replica has crashed, even if the block raised
+        another exception. The other replicas may have hidden the crash."""
         unused = []
         try:
             with suppress(EngineError), self._in_use():
@@ -229,8 +232,12 @@ class TemporaryStore(Closeable):
     # --- addresses and state ---------------------------------------------------------------------
 
     def client(self, **options: Any) -> Store:
-        """Return a new `Store` with these options, which is closed with the temporary store; a
-        forked child closes its own."""
+        """Return a new `Store` that is connected to this store; `options` are passed to its
+        constructor.
+
+        The client is closed together with the temporary store. A forked child must close the
+        clients that it creates itself.
+        """
         from engine.kv.client.store import Store
 
         if process_identity() != self._owner and self._close.alive:
@@ -240,7 +247,8 @@ class TemporaryStore(Closeable):
 
     @property
     def redis_ports(self) -> dict[int, int]:
-        """Return the port at 127.0.0.1 of each replica; it stays the same after a restart."""
+        """Return the Redis port on 127.0.0.1 of each replica, by replica number. A port stays the
+        same after a restart."""
         tables = [group.proxy_ports or group.redis_ports for group in self.groups.values()]
         ports = {int(name): port for table in tables for name, port in table.items()}
         if not ports:
@@ -278,8 +286,8 @@ class TemporaryStore(Closeable):
             return [self._processes.node(str(number)).process.pid for number in self._alive()]
 
     def leader(self, group: int = 1) -> int:
-        """Return the leader of a group, once a majority follows one. Raises ConnectionFailed at
-        once if the faults have left no majority."""
+        """Wait until a majority of a group follows one leader, and return that replica's number.
+        Raises ConnectionFailed at once if the faults have left no majority."""
         with self._in_use():
             seconds = LEADER_SECONDS * self._engine_patience
             members, deadline = self._group(group), Deadline(seconds, POLL_SECONDS)
@@ -294,8 +302,8 @@ class TemporaryStore(Closeable):
             )
 
     def logs(self) -> str:
-        """Return the faults so far, and the last lines that each replica has logged; also
-        after `close`."""
+        """Return a text with the faults injected so far and the last lines of each replica's log.
+        This also works after `close`."""
         with self._lock:
             if not self._close.alive:
                 return self._last_logs
@@ -327,10 +335,10 @@ class TemporaryStore(Closeable):
           took over.
         * `ended_watches`, `kills`: faults of `end_watch` and `kill_program` that have hit.
 
-        Errors are counted on the connections, so your code may see other numbers. Each retry of
-        redis-py counts, and so does a reset that a native client hides, but a refused connection
-        does not. A native write that has timed out counts only when its client writes again or
-        closes.
+        The proxy counts these errors from the traffic, so your code may see other numbers. Each
+        retry of redis-py counts. So does a reset from which a native client recovers by itself. A
+        refused connection does not count. A native write that has timed out counts only when its
+        client writes again or closes.
         """
         with self._in_use():
             return count_errors(self._processes.proxy.client_events())
@@ -392,8 +400,8 @@ class TemporaryStore(Closeable):
     # --- faults of clients: each waits for the next request whose key begins with `prefix` -------
 
     def drop_reply(self, prefix: str | bytes = "") -> None:
-        """Carry out the next write, and lose its reply: the call raises OutcomeUnknown, or the
-        connection of a Redis client breaks.
+        """Let the store apply the next write to a key with this prefix, but drop the reply. The
+        client's call raises OutcomeUnknown; for a Redis client, the connection breaks.
 
         A native client does not wait for its timeout: it gets the response that its session has
         expired, as after a very long outage.
@@ -401,26 +409,36 @@ class TemporaryStore(Closeable):
         self._engine_arm(aim.LOST_REPLY, prefix)
 
     def drop_request(self, prefix: str | bytes = "") -> None:
-        """Lose the next write; its client sees the same as after `drop_reply`."""
+        """Drop the next write to a key with this prefix, so that the store does not apply it.
+
+        As with `drop_reply`, the client's call raises OutcomeUnknown; for a Redis client, the
+        connection breaks.
+        """
         self._engine_arm(aim.LOST_REQUEST, prefix)
 
     def break_connection(self, prefix: str | bytes = "") -> None:
-        """Reset the connection of the next request, before the store gets it."""
+        """Reset the connection that carries the next request for a key with this prefix, before the
+        store receives that request."""
         self._engine_arm(aim.RESET, prefix)
 
     def end_watch(self, prefix: str | bytes = "") -> None:
-        """Raise `Compacted` in place of the next events of a watch, or break the connection of a
-        Redis subscriber in place of its next message."""
+        """End a watch on a key with this prefix when its next events are due: it raises `Compacted`
+        instead. For a Redis subscriber, the connection breaks instead of delivering the next
+        message."""
         self._engine_arm(aim.END_WATCH, prefix)
 
     def delay_write(self, prefix: str | bytes = "") -> None:
-        """Hold back the next write of a client that holds a lease, and its renewals, until the
-        lease has expired and other clients could take over."""
+        """Delay the next write that a lease holder makes to a key with this prefix, until its lease
+        has expired.
+
+        The renewals of the lease are held back too. The write arrives only after other clients have
+        had time to take over the lock.
+        """
         self._engine_arm(aim.LATE_WRITE, prefix)
 
     def pause_program(self, pid: int, prefix: str | bytes = "") -> None:
-        """Stop a child process with SIGSTOP at its next request under a lease, until that lease
-        has expired.
+        """Pause a child process with SIGSTOP when it next sends a request while it holds a lease.
+        It is resumed once that lease has expired.
 
         `pid` must be a process that yours has started. Only the last `pid` given to this method or
         to `kill_program` counts.
@@ -428,11 +446,12 @@ class TemporaryStore(Closeable):
         self._engine_arm(aim.PAUSE, prefix, pid)
 
     def kill_program(self, pid: int, prefix: str | bytes = "") -> None:
-        """Kill a child process and its descendants before the store gets its next request."""
+        """Kill a child process and its descendants when it next sends a request for a key with this
+        prefix. The store does not receive that request."""
         self._engine_arm(aim.KILL_BEFORE, prefix, pid)
 
     def cut_off_clients(self) -> None:
-        """Answer no request of any client until `heal`; connections stay open."""
+        """Drop all requests of all clients until `heal` is called. Their connections stay open."""
         with self._in_use():
             self._processes.proxy.clients("begin_outage")
 
@@ -458,8 +477,12 @@ class TemporaryStore(Closeable):
     # --- repairs ---------------------------------------------------------------------------------
 
     def restart(self, *replicas: int) -> list[int]:
-        """Start replicas from their files, by default all that are down; one that runs is killed
-        first. A group that has no fault left has recovered on return."""
+        """Start replicas again from their files, and return their numbers. The default is all that
+        are down.
+
+        A replica that is running is killed first. The call waits until each group without a
+        remaining fault has recovered.
+        """
         with self._in_use():
             chosen = self._checked(replicas) or sorted({*self.replicas()} - {*self._alive()})
             self._record("restart", chosen)
@@ -531,7 +554,8 @@ class TemporaryStore(Closeable):
     def _fault(
         self, name: str, replicas: Sequence[int], candidates: Callable[[], list[int]]
     ) -> Iterator[list[int]]:
-        """Yield the given replicas, or a random candidate, and record the fault."""
+        """Context manager around the injection of a fault. It yields the given replicas, or else
+        one random candidate, and afterwards logs the fault."""
         with self._in_use():
             if not replicas and not candidates():
                 raise RefusedError(f"No replica is left for {name}(): call heal().")

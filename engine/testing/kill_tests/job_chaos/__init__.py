@@ -7,10 +7,10 @@ their functions. In the order of reading:
 * `runner`: the sequence of runs, and the verdict.
 * `fault_plan`: the points of a job's progress, and the faults that a seed places there.
 * `job_run`: one run. It starts the coordinator, sends the signals, and resumes a killed job.
-* `hooks`: the other side, in coordinator and workers, which stop at each point.
+* `hooks`: wrappers in coordinator and workers, which report each point and wait there.
 * `side_files`: the files that the job writes beside its output, and whether it writes them twice.
 * `experiments`: runs that change one condition each, and the cause that a difference shows.
-* `findings`: the evidence and the advice for such a cause.
-* `variation`, `virtual_clock`: these changes, in a worker.
-* `call_trace`, `differences`: the call of a method and the row of the output that differ first.
+* `findings`: turns an experiment with a different output into evidence and advice.
+* `variation`, `virtual_clock`: apply the conditions of an experiment inside a worker.
+* `call_trace`, `differences`: find the first method call and output row in which two runs differ.
 """

@@ -1,7 +1,8 @@
-"""Trace of an experiment: the first calls of the job's methods, and what else its workers noticed.
+"""Trace of a test run of a job: the first calls of the job's methods, and notes such as reads of a
+clock.
 
-A trace never decides a verdict. It shows which call made the outputs of two runs differ. Each line
-of its file is a `Call` as JSON.
+A trace never decides a verdict. It only shows which call made the outputs of two runs differ. Each
+line of the trace file is a `Call` as JSON.
 """
 
 from __future__ import annotations
@@ -22,37 +23,43 @@ from engine.record import Record
 
 METHODS = ("map", "combine", "partition", "reduce", "line")
 CLOCK, STATE, HAS_COMBINE = "clock", "state", "has combine"
-"""Values of `Call.method` for a place that reads a clock, for a variable that has changed, and for
-a job that has a `combine`."""
+"""Values of `Call.method` for trace entries that are notes instead of calls: the job read a clock,
+one of its variables changed, or it has a `combine` method."""
 RECORDS, DROPPED = "records", "dropped"
-"""The same for the job's kind of records, and for a key of which `combine` has dropped a part."""
+"""Values of `Call.method` for two notes in a trace. `RECORDS` gives the job's `records` setting.
+`DROPPED` names a key for which `combine` yielded nothing for a part of the values."""
 REDUCE_STATE = "reduce state"
-"""The same for a variable that has changed during a reduce task."""
+"""Value of `Call.method` for a note in a trace that one of the job's variables changed during a
+reduce task."""
 GENERATOR = "the random generator "
-"""Beginning of the name of a variable that is one."""
+"""Prefix that marks a variable in a trace as a random generator."""
 CALLS_MAX = 20_000
-"""Calls of each method that a worker records."""
+"""Maximum number of calls of each method that a worker records in the trace."""
 ITEMS_MAX = 10_000
-"""Pairs of a call that are compared; a call with more values than this is not recorded."""
+"""Maximum number of a call's yielded pairs that go into its digest. A call of `combine` or `reduce`
+that gets more values than this is not recorded."""
 PAIRS_SHOWN = 20
 SHOWN_MAX = 100
-"""Characters of a text that are kept."""
+"""Maximum number of characters to which a record, key or result is shortened for display."""
 
 
 class Call(Record):
-    """A call of a method. Texts are shortened; digests are of the whole ones."""
+    """One entry of a trace: a call of one of the job's methods, or a note. Texts are shortened, but
+    digests cover the whole value."""
 
     step: int
-    """0 for a reading of the clock, which may come before the first step."""
+    """Step of the pipeline, from 1. It is 0 for a read of the clock, which may happen before the
+    first step."""
     method: str
     subject: str
-    """The record or the key."""
+    """The record or key that the method was called with, or the subject of a note."""
     arguments: str = ""
     """Digest of the arguments."""
     result: str = ""
     """Digest of the result."""
     content: str = ""
-    """The same, but of `map` and `combine` without the order of their pairs."""
+    """Digest of the result that ignores the order of the pairs from `map` and `combine`. For other
+    methods it equals `result`."""
     shown: tuple[str, ...] = ()
     """The first pairs of the result."""
 
@@ -86,10 +93,11 @@ def _repr(value: Any, function: Callable[[Any], str] = repr) -> str:
 
 
 class TraceWriter:
-    """Appends to the trace of a run, in one process."""
+    """Appends the calls and notes of one process to the trace file of a run."""
 
     def __init__(self, folder: str, step: int) -> None:
-        # A file object that the job can reach would keep its workers from being copies.
+        # Use a raw descriptor: if the job could reach an open file object, the engine would not
+        # fork its workers from the coordinator.
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND
         self._descriptor, self._step = os.open(os.path.join(folder, "trace"), flags, 0o666), step
         self._notes: set[tuple[str, str]] = set()
@@ -98,13 +106,14 @@ class TraceWriter:
         os.write(self._descriptor, json.dumps(Call(self._step, *fields)).encode() + b"\n")
 
     def note(self, kind: str, subject: str) -> None:
-        """Record something other than a call, once."""
+        """Add a note, such as a read of the clock, to the trace. Repetitions of the same note are
+        skipped."""
         if (kind, subject) not in self._notes and len(self._notes) < CALLS_MAX:
             self._notes.add((kind, subject))
             self._write(kind, subject)
 
     def traced(self, job: Job, method: str) -> Callable[..., Any]:
-        """Return a method of the job whose calls are recorded."""
+        """Return a wrapper of one of the job's methods that records its calls in the trace."""
         function: Callable[..., Any] = getattr(job, method)
         calls = 0
 
@@ -143,8 +152,12 @@ class TraceWriter:
 
 
 def variables_of(job: Job, *, is_seeded: bool) -> dict[str, str]:
-    """Return a short text for each attribute of a job and each global of its modules, and for the
-    generator of `random` if the job has seeded it."""
+    """Return a short description of each attribute of a job and each global variable of its
+    modules, by name.
+
+    Two results can be compared to see what has changed. With `is_seeded`, the state of the `random`
+    module is included.
+    """
     spaces = [("self.", vars(job))]
     spaces += [(f"{cls.__name__}.", dict(vars(cls))) for cls in type(job).__mro__[:-2]]
     modules = user_modules(sys.modules[type(job).__module__]).values()
@@ -177,10 +190,11 @@ def read_trace(folder: str) -> list[Call]:
 
 
 def differing_calls(first: list[Call], second: list[Call], key: str) -> tuple[Call, Call] | None:
-    """Return two calls that had equal arguments and different results.
+    """Return one call from each of two traces, with equal arguments but different results, or None.
 
-    Some such calls are harmless, so it prefers other content to another order, then the method
-    that is nearest to the output, then a call with this key.
+    Some such pairs are harmless, so the most likely culprit is chosen. Different content ranks
+    above a different order alone. Next, the method nearest to the output wins, and then a call that
+    involves `key`.
     """
 
     def numbered(calls: list[Call]) -> dict[tuple[Any, ...], Call]:

@@ -15,11 +15,13 @@ from engine.testing.kill_tests.job_chaos.call_trace import Call, digest_of, shor
 from engine.testing.kill_tests.job_chaos.job_run import JobRun
 
 _TOTALS = ("records", "skipped")
-"""Counters of the engine in a manifest that are compared besides those of the job."""
+"""Names of the engine's own totals in a manifest that must be equal in all runs, like the job's
+counters."""
 
 
 class RunResult(Record):
-    """Everything about a run that must be equal in all runs."""
+    """The outcome of one run of a job, in the form in which runs are compared: hashes of the output
+    files, and counters."""
 
     files: dict[str, str]
     """SHA-256 of each output file."""
@@ -42,7 +44,8 @@ def result_of(run: JobRun) -> RunResult:
 def first_difference(first: JobRun, second: JobRun, calls: list[Call]) -> dict[str, Any]:
     """Return where the result of `second` first differs from that of `first`, which succeeded.
 
-    `calls` are from traces of the job; they have the keys of lines of text.
+    `calls` are entries from the job's traces. They are used to find the key that produced a line of
+    text output.
     """
     found = dict.fromkeys(("file", "row", "key", "counter", "expected", "found", "error"))
     expected, other = result_of(first), result_of(second)
@@ -58,7 +61,8 @@ def first_difference(first: JobRun, second: JobRun, calls: list[Call]) -> dict[s
 
 
 def _first_row(first: JobRun, second: JobRun, name: str, calls: list[Call]) -> dict[str, Any]:
-    """Return the first row of a file that differs, or nothing if only its bytes do."""
+    """Return the number, key and both versions of the first row in which two runs' output files
+    differ. Return {} if the rows are equal and only the bytes differ."""
     rows = zip_longest(_rows(first.request.out, name), _rows(second.request.out, name))
     for number, pair in enumerate(rows, 1):
         texts = [None if row is None else _printable(row) for row in pair]
@@ -89,7 +93,8 @@ def _cut_alike(*texts: str | None) -> list[str | None]:
 
 
 def _key_of(row: Any, calls: list[Call]) -> str:
-    """Return the key of a row as Python writes it; for text without a trace, its first word."""
+    """Return the `repr` of the key of an output row. For a line of text that is not in the trace,
+    the first word is taken as its key."""
     if isinstance(row, str):
         digest = digest_of(row)
         keys = (call.subject for call in calls if call.method == "line" and call.result == digest)

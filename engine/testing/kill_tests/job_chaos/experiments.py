@@ -1,10 +1,13 @@
-"""Experiments that show whether a job breaks a rule on which its output depends, and which one.
+"""Experiments that find out whether a job's output depends on something that it must not, and on
+what.
 
-A few kilobytes are one split, so no kill changes how their records meet in a worker; and all
-workers have one hash seed. Experiments change such things on purpose. The *control* run has one
-worker, fixed seeds and a virtual clock. Each other run differs from it in one condition, so another
-output has that condition as its cause. Only outputs count: a cache, or a set whose order is lost in
-the shuffle, is no finding.
+Kills alone reveal little with a small input: it is a single split, so a kill does not change which
+records a worker sees together. All workers also share one hash seed. Experiments change such
+conditions on purpose.
+
+The *control* run has one worker, fixed seeds and a virtual clock. Every other run differs from it
+in one condition, so if its output differs, that condition is the cause. Only outputs are compared:
+a cache, or a set whose order is lost in the shuffle, is not reported.
 """
 
 from __future__ import annotations
@@ -19,30 +22,39 @@ from engine.testing.kill_tests.job_chaos.fault_plan import KILL, WORKER, Fault
 
 DAY_NS = 86_400 * 10**9
 CLOCK_SHIFT_DAYS = {"ahead": 400.5636, "behind": -9000.2718}
-"""Each changes every field of a date and its weekday; the second is before most records."""
+"""Numbers of days by which two experiments shift the job's clock. Each shift changes every field of
+a date and the weekday. The shift back leads to a date before the timestamps in most data."""
 EXACT_NS = 10**9 // 512
-"""Unit of a shift. It is exact as a float, so durations from `time.time` are rounded as before."""
+"""A shift of the clock is rounded to a multiple of this time. It is exact as a float of seconds, so
+the shift does not change how differences of `time.time()` are rounded."""
 FAST_CLOCK_FACTOR = 7.654321
 SHORT_TICK_NS = 1_003
-"""Tick for a job that reads the clock so often that it reaches a time limit with the usual one."""
+"""Smaller advance of the virtual clock per reading. It is used for a job that reads the clock so
+often that the usual advance makes it hit a time limit of its own."""
 COMBINE_SHARES = (0.34, 0.5, 0.75, 0.1)
-"""Several groupings are tried, since a sum of floats may be equal in two of them."""
+"""Fractions at which experiments split a key's values, to combine the two parts separately. Several
+are tried, because a sum of floats may happen to be equal for two groupings."""
 SEEDS = 8
-"""Other seeds that are tried: each changes the order of a set of two with a chance of a half."""
+"""Number of other hash and random seeds that are tried. Each has a 50% chance of changing the order
+of a set with two items."""
 CONFIRMATIONS = 3
-"""Repetitions of an experiment that has found something, and of the control run."""
+"""Number of times that an experiment with a different output, and the control run, are repeated to
+confirm the cause."""
 RESTARTS_MAX = 8
-"""Workers that are replaced in each phase; a job fails after 20 deaths without a task."""
+"""Number of workers that the experiment "new-workers" kills and replaces in each phase. It must be
+small, because a job fails after 20 workers have died without a task."""
 
 
 class Cause(Record):
-    """A rule that a job breaks. In `claim`, {method} stands for the method."""
+    """A reason why a job's output varies between runs, with advice for its author. In `claim`,
+    {method} is replaced by the name of the faulty method."""
 
     name: str
     claim: str
     advice: str
     method: str = ""
-    """The method, if the experiment shows it; else the trace may."""
+    """Name of the faulty method, if the experiment itself identifies it. If it is empty, the method
+    is looked up in the trace."""
 
 
 NOT_DETERMINISTIC = Cause(
@@ -108,18 +120,21 @@ NEEDS_COMBINE = Cause(
 
 
 class Experiment(Record):
-    """A run that differs from the control run in one condition."""
+    """A run of the job that differs from the control run (one worker, fixed seeds, virtual clock)
+    in one condition."""
 
     name: str
     condition: str
-    """The difference, as it continues "The output changes …"."""
+    """Description of the changed condition, worded to complete the sentence "The output changes
+    …"."""
     cause: Cause
     changes: dict[str, Any] = {}  # noqa: RUF012
-    """Fields of its `Variation`."""
+    """Fields of `Variation` in which this run differs from the control run."""
     faults: tuple[Fault, ...] = ()
 
     def again(self, number: int) -> Experiment:
-        """Return a repetition of this experiment; the first one is traced."""
+        """Return a copy of this experiment for its repetition with this number. Only repetition 1
+        is traced."""
         changes = self.changes | {"is_traced": number == 1}
         return self._replace(name=f"{self.name}-again-{number}", changes=changes)
 
@@ -139,9 +154,10 @@ SLOW_CONTROL = CONTROL._replace(
 def experiments(
     control: list[Call], tick_ns: int, steps: int, *, is_stream: bool
 ) -> Iterator[Experiment]:
-    """Yield the experiments for a job with this trace.
+    """Yield the experiments that apply to a job, given the trace of its `control` run.
 
-    Each assumes that those before it have found nothing.
+    The order matters: each experiment identifies its cause only if the earlier ones found no
+    difference.
     """
 
     def changing(change: str, condition: str, cause: Cause) -> Experiment:

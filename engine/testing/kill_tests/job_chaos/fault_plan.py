@@ -1,4 +1,5 @@
-"""Points of a job's progress, and the faults that a seed places at them."""
+"""Named points in a job's progress, and the choice, from a seed, of the kills and pauses to inject
+there."""
 
 from __future__ import annotations
 
@@ -10,9 +11,11 @@ from engine.record import Record
 WORKER, COORDINATOR = "worker", "coordinator"
 KILL, PAUSE = "kill", "pause"
 ZEROMQ, SOCKET_PAIRS = TRANSPORTS = "ZeroMQ", "socket pairs"
-"""The connections to workers in the two runs of a seed. All other runs have the first."""
+"""The two ways in which a coordinator connects to its workers. Each seed has one run under faults
+with each; all other runs use ZeroMQ."""
 PAUSE_MS = {WORKER: (120, 250), COORDINATOR: (10, 60)}
-"""Range of a pause. The scheduler copies the task of a worker that is stopped for about 80 ms."""
+"""Range of the duration of a pause, by target. A worker's pause exceeds the roughly 80 ms after
+which the scheduler starts a backup copy of its task."""
 
 PUBLISH_POINTS = tuple(
     f"publish {name}" for name in ("verified", "synced", "renamed", "placed", "complete")
@@ -32,12 +35,14 @@ POINTS = {
     ("publish", WORKER): PUBLISH_POINTS[:1],
     ("publish", COORDINATOR): PUBLISH_POINTS[1:],
 }
-"""Points by phase and target. Each has one target, so two faults never compete for a point."""
+"""Points at which a fault can be injected, by phase of the job and by the process that it hits.
+Each point has one target, so two faults never compete for a point."""
 _UNITS = {"map": "splits", "commit": "splits", "shuffle": "partitions", "reduce": "partitions"}
 
 
 class Fault(Record):
-    """A signal for a process, which is due when a point has been passed `count` times."""
+    """A kill or pause of a worker or the coordinator, which is injected once `point` has been
+    passed `count` times."""
 
     step: int
     """Step of a pipeline, from 1."""

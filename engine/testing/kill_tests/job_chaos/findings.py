@@ -1,4 +1,5 @@
-"""Explains an experiment whose result has differed: evidence from traces, and advice that fits."""
+"""Explains why an experiment changed a job's result, with evidence from the traces and advice for
+the job's author."""
 
 from __future__ import annotations
 
@@ -109,8 +110,12 @@ def _differing_pairs(calls: tuple[Call, Call]) -> tuple[str, str] | None:
 
 
 def _explain_grouping(calls: tuple[Call, Call], varied: list[Call]) -> tuple[str, str]:
-    """Return evidence and advice. The second call stands for several calls of `combine`, so its
-    result may be a value of `map` that none of them has yielded."""
+    """Return a sentence of evidence, and advice, for a `combine` whose result depends on how its
+    values are grouped.
+
+    The second of `calls` is the net result of several nested calls of `combine`. So it may contain
+    a value from `map` that none of these calls has yielded.
+    """
     key = calls[0].subject
     whole, parts = _differing_pairs(calls) or ("one result", "another")
     sentence = f"For {key}, combine gave {whole} for all values at once; in parts, {parts} is left"

@@ -1,9 +1,10 @@
-"""The processes of a run: the production coordinator and workers, which stop at each point.
+"""Wrappers that make the production coordinator and workers stop at named points, for `engine mr
+chaos`.
 
-At a point, a process sends a packet to the command and waits for its answer, so a signal arrives at
-exactly that point, however short the job is. All processes of a run share one socket, so packets
-must be short; the answer comes through a pipe that is sent with the packet. The last packet comes
-with a file that has the result of the job.
+At each point, the process sends a packet to the `engine mr chaos` process and waits for its answer.
+So a signal can arrive at exactly that point, however short the job is. All processes of a run share
+one socket, so packets must be short. The answer comes through a pipe that is sent along with the
+packet. The last packet carries a file with the result of the job.
 """
 
 from __future__ import annotations
@@ -48,13 +49,16 @@ from engine.testing.kill_tests.job_chaos.variation import (
 )
 
 SETTINGS = "_ENGINE_JOB_CHAOS"
-"""Variable through which the workers of a step get the settings of their run."""
+"""Name of the environment variable that passes the settings of a test run to its workers."""
 DEFINITION = "definition"
-"""File of a run in which the coordinator passes `JobRun.definition`, which may exceed a packet."""
+"""Name of the file in a run's folder through which the coordinator reports the identity of the
+job's code and inputs (`JobRun.definition`). They may be too large for a packet."""
 FALLBACK = "fallback"
-"""File of a run in which the coordinator passes `JobRun.fallback`."""
+"""Name of the file in a run's folder through which the coordinator reports why it ran a step
+without workers (`JobRun.fallback`)."""
 TEXT_MAX = 4000
-"""Characters of an error's message and of its traceback that are sent."""
+"""Maximum number of characters of an error's message, and of its traceback, that the coordinator
+reports to the test."""
 
 _TRANSPORTS = {ZEROMQ: start_with_zeromq, SOCKET_PAIRS: start_with_socket_pairs}
 _allow_inline, _worker_main = runners._allow_inline, worker.main
@@ -70,7 +74,8 @@ def _send(channel: int, packet: dict[str, Any], descriptor: int) -> None:
 
 
 def _reach(point: str, amount: int = 1, **details: Any) -> None:
-    """Report that `amount` tasks have passed a point, and wait for the command's answer."""
+    """Report to the test process that `amount` tasks have passed a point, and wait until it lets
+    this process continue."""
     settings = json.loads(os.environ[SETTINGS])
     packet = {"point": point, "step": settings["step"], "pid": os.getpid(), "amount": amount}
     answer, theirs = os.pipe()
@@ -94,7 +99,8 @@ def _prepare_process(folder: str, variation: Variation | None) -> None:
 def run_coordinator(
     request: Request, channel: int, variation: Variation | None, transport: str
 ) -> None:
-    """Run a job in this process, which ends afterwards; send its error, if any, to the command."""
+    """Run a job's coordinator in this process, and report its success or error to the test process.
+    This patches modules, so the process must exit afterwards."""
 
     folder = os.path.dirname(request.out)
 
@@ -140,7 +146,8 @@ def run_coordinator(
 
 
 def _hide_descriptors() -> None:
-    """Keep the test's own files and sockets out of the decision whether workers are copies."""
+    """Hide the test's own files and sockets from the engine's check of whether workers can be
+    forked from the coordinator."""
     own = set(list_descriptors())
     vars(program_copy)["list_descriptors"] = lambda: [
         one for one in list_descriptors() if one not in own
@@ -148,7 +155,8 @@ def _hide_descriptors() -> None:
 
 
 class _CoordinatorPoints(JobEnvironment):
-    """Mixin that adds the coordinator's points to an environment."""
+    """Mixin that makes a coordinator's environment stop at the points where the test may inject a
+    fault."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -223,7 +231,8 @@ def run_socket_pair_worker(channel: int, page_file: int, node: int, threads: int
 
 
 def _prepare_worker(node: int) -> None:
-    """Give this worker its points, and the variation of its run."""
+    """Make this worker stop at the points for faults, and apply the conditions of the experiment,
+    if the run is one."""
     settings = json.loads(os.environ[SETTINGS])
     os.set_inheritable(settings["channel"], False)
     _reach("worker started", node=node)
@@ -279,7 +288,8 @@ def _add_points(executor: Executor) -> None:
 
 
 def _ignore_counters_of_combine(executor: PythonExecutor) -> None:
-    """Drop the increments of `combine`, which may be called any number of times."""
+    """Discard what `combine` adds to the job's counters. It may be called any number of times, so
+    these counts would differ between runs."""
     combine = executor._combine
 
     def combine_uncounted(function: Callable[..., Any]) -> None:

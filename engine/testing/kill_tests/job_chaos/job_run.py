@@ -44,7 +44,7 @@ from engine.testing.kill_tests.job_chaos.hooks import (
 from engine.testing.kill_tests.job_chaos.variation import Variation
 
 EXIT_SECONDS = 10.0
-"""Time that the killed processes of a run have to exit."""
+"""Time limit for the killed processes of a run to exit."""
 WAIT_SECONDS_MAX = 60.0
 BUFFER_BYTES = 1 << 17
 
@@ -64,7 +64,8 @@ class RunTimedOut(Exception):
 
 
 class JobRun:
-    """A run in a new folder, which gets its output `out` and the `log` of its processes."""
+    """One run of a job under test, with its planned faults. It creates `folder`, which receives the
+    job's output in `out` and its processes' messages in `log`."""
 
     def __init__(
         self,
@@ -83,12 +84,14 @@ class JobRun:
         self.splits: defaultdict[int, set[int]] = defaultdict(set)
         """The splits that were read, by step."""
         self.definition: dict[str, Any] = {}
-        """Identity of each input by its path; the empty path has checksums of the job's code."""
+        """What the job was run on, to detect changes between runs: the identity of each input by
+        its path, and under "" the checksums of the job's code."""
         self.fallback = ""
-        """The cause of the `NotForWorkers` after which a step ran in the coordinator's process."""
+        """Reason why a step could not be sent to workers (`NotForWorkers`) and ran in the
+        coordinator's process; empty if that did not happen."""
         self.steps = 1
         self.has_only_commands = True
-        """All steps are of the type `Stream`."""
+        """True if every step of the job is a `Stream`, which runs external commands."""
         self.started_at = self.seconds = 0.0
         self._passed: Counter[tuple[int, str]] = Counter()
         self._pid = 0
@@ -99,7 +102,8 @@ class JobRun:
         self._paused: dict[int, float] = {}
         """End of the pause, by pid."""
         self._held: tuple[Fault, int] | None = None
-        """A fault that waits for a worker to start, and the pipe of the process at its point."""
+        """A fault for a worker that is due before any worker has started, and the pipe on which the
+        coordinator waits meanwhile."""
 
     @property
     def is_running(self) -> bool:
@@ -165,7 +169,8 @@ class JobRun:
         self.seconds = monotonic() - self.started_at
 
     def abandon(self) -> None:
-        """Stop the run before its end. With a long path, its socket is outside of its folder."""
+        """Kill an unfinished run and release its output folders. This also removes the job's
+        socket, which is outside the run's folder if that has a long path."""
         self.stop()
         for step in ("", *(os.path.join(STEPS, str(n)) for n in range(1, self.steps + 2))):
             OutputDirectory(os.path.join(self.request.out, step)).release()
@@ -179,7 +184,8 @@ class JobRun:
         return False
 
     def end_pauses(self, now: float) -> float:
-        """Continue the processes whose pause is over; return the end of the next pause."""
+        """Resume the processes whose pause is over. Return the time at which the next pause ends,
+        or infinity."""
         for pid in [pid for pid, end in self._paused.items() if end <= now]:
             del self._paused[pid]
             self._send_signal(pid, signal.SIGCONT)
@@ -188,7 +194,8 @@ class JobRun:
     # --- points ---
 
     def receive(self) -> None:
-        """Handle one packet: a point, the result of the job, or the end of its processes."""
+        """Handle one event from the run's processes: one has reached a point for faults, the job
+        has a result, or all have ended."""
         data, descriptors = receive_with_descriptors(self._channel)
         packet = json.loads(data) if data else self._crash()
         if "point" in packet:
@@ -253,7 +260,8 @@ class JobRun:
             _answer(pipe)
 
     def _inject(self, fault: Fault, pid: int) -> bool:
-        """Send the signal of a fault; return whether it has hit."""
+        """Kill or pause the process `pid` as the fault says, and return whether the signal was
+        sent. A killed coordinator is restarted to resume the job."""
         number = signal.SIGKILL if fault.kind == KILL else signal.SIGSTOP
         if pid not in (self._pid, *self._workers) or not self._send_signal(pid, number):
             return False
@@ -308,14 +316,16 @@ def _uninterrupted() -> Iterator[None]:
 
 
 def _answer(pipe: int) -> None:
-    """Let a process go on. Closing is not enough, since a fork may have copied the pipe."""
+    """Wake the process that waits on this pipe, by writing a byte. Closing the pipe is not enough,
+    since a forked process may hold a copy of it."""
     with suppress(BrokenPipeError):
         os.write(pipe, b"!")
     os.close(pipe)
 
 
 def run_all(runs: list[JobRun], at_once: int = 1, timeout: float = float("inf")) -> None:
-    """Carry out runs to their ends. Raises RunTimedOut if one takes longer than `timeout`."""
+    """Start the runs, `at_once` at a time, and serve them until all have ended. Raises RunTimedOut
+    if one takes longer than `timeout`."""
     waiting = runs[::-1]
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if ignored, coordinators are reaped at once
     try:

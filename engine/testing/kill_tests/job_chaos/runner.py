@@ -32,7 +32,8 @@ from engine.testing.kill_tests.job_chaos.side_files import (
 from engine.testing.kill_tests.job_chaos.variation import Variation
 
 TIMEOUT_SECONDS, TIMEOUT_FACTOR = 120.0, 30
-"""A run may take the seconds, plus the factor times the undisturbed run for each worker."""
+"""A run times out after `TIMEOUT_SECONDS` plus `TIMEOUT_FACTOR` times the number of workers times
+the duration of the run without faults."""
 _OUTCOMES = {
     True: "same result",
     False: "DIFFERENT result",
@@ -49,7 +50,8 @@ UNEXPLAINED: dict[str, Any] = {
 
 
 def check_request(request: Request, folder: str) -> None:
-    """Raise UsageError if a job cannot be tested, or not with this folder of evidence."""
+    """Raise UsageError if a job is not suited for a kill test, for example because it reads a pipe,
+    or if the evidence folder lies inside one of its inputs."""
     if request.out:
         raise UsageError(
             "A kill test writes only into a folder of its own, never to an output, a URL or a "
@@ -72,7 +74,8 @@ def check_request(request: Request, folder: str) -> None:
 
 
 class JobChaos:
-    """Tests a job in an empty folder. Runs with the expected result are deleted from it."""
+    """Kill test of one job. Each run gets a subfolder of the empty `folder`, which is deleted if
+    the run gives the expected result."""
 
     def __init__(
         self, request: Request, folder: str, patience: float, progress: Callable[[str], None]
@@ -83,7 +86,7 @@ class JobChaos:
         self._folder, self._workers = folder, workers
         self._patience, self._progress = patience, progress
         self._conditions = Variation("", time.time_ns())
-        """Conditions of the control run."""
+        """Clock and seeds of the control run, the baseline that each experiment varies."""
         self._reference = JobRun(self._request, os.path.join(folder, "undisturbed"))
         self._runs: list[dict[str, Any]] = []
         self._experiments: list[dict[str, Any]] = []
@@ -91,14 +94,15 @@ class JobChaos:
         self._differing: tuple[JobRun, JobRun] | None = None
         """Two runs with different results, of which the first has succeeded."""
         self._finding: tuple[Experiment, list[Call]] | None = None
-        """The experiment that explains their difference, and its trace."""
+        """The experiment that explains why two runs gave different results, and its trace."""
         self._control_calls: list[Call] = []
         self._side_files: dict[str, Writes] = {}
 
     def run(
         self, seeds: Iterable[int], *, with_experiments: bool = True, may_repeat: Sequence[str] = ()
     ) -> dict[str, Any]:
-        """Return the report. Raises the job's own error if it fails without faults.
+        """Run the job without faults, with the faults of each seed, and in experiments; return the
+        report. Raises the job's own error if it fails without faults.
 
         `may_repeat` are paths or globs of files to which the job may write twice.
         """
@@ -132,7 +136,8 @@ class JobChaos:
         return self._report(manifest) | {"side_files": side_files}
 
     def _run_all(self, runs: list[JobRun]) -> list[RunResult]:
-        """Return the results of runs. Raises an error if they say nothing about the job."""
+        """Execute the runs and return their results. Raises an error if the results cannot be
+        compared, for example because an input changed or the disk is full."""
         timeout = TIMEOUT_SECONDS + TIMEOUT_FACTOR * self._workers * self._reference.seconds
         run_all(runs, self._workers, self._patience * timeout)
         for run in runs:
@@ -151,7 +156,8 @@ class JobChaos:
         return [result_of(run) for run in runs]
 
     def _note_fallback(self, run: JobRun) -> None:
-        """Withhold the verdict "ok" if a run had no workers to test."""
+        """Make the verdict "undecided" instead of "ok" if the job ran in one process, where no
+        fault could hit a worker."""
         start = "The job ran in one process, where no fault can hit a worker"
         if run.fallback and not any(text.startswith(start) for text in self._undecided):
             self._undecided.append(f"{start}, since it {run.fallback}.")
@@ -220,7 +226,11 @@ class JobChaos:
             self._differing = self._reference, control
 
     def _run_control(self, expected: RunResult) -> tuple[JobRun, RunResult]:
-        """Return the control run, with a slower clock if the usual one changes the result."""
+        """Make the control run, the baseline for the experiments, and return it with its result.
+
+        If the job reads the clock and the result is not the expected one, try again with a virtual
+        clock that advances more slowly.
+        """
         control, result = self._try([CONTROL])[0]
         if result != expected and any(call.method == CLOCK for call in read_trace(control.folder)):
             slow, found = self._try([experiments.SLOW_CONTROL])[0]
@@ -232,9 +242,11 @@ class JobChaos:
         return control, result
 
     def _find_cause(self, experiment: Experiment, run: JobRun, control: RunResult) -> JobRun:
-        """Set the finding for an experiment whose result differs; return the run that shows it.
+        """Confirm why an experiment gave a different result, record the finding, and return the run
+        that shows it.
 
-        A condition is the cause only if the results with and without it can be repeated.
+        The experiment's condition counts as the cause only if the results with and without it can
+        both be repeated.
         """
         self._finding = REPEAT, read_trace(run.folder)
         if experiment.cause == REPEAT.cause:
@@ -268,7 +280,8 @@ class JobChaos:
         if self._differing is not None:
             first, second = self._differing
             control, varied = self._control_calls, self._finding[1] if self._finding else []
-            # Only now: reading Parquet starts threads, after which this process must not fork.
+            # Rows are compared only after the last run: reading Parquet starts threads, after which
+            # this process must not fork.
             difference = first_difference(first, second, control + varied)
             difference["runs"] = [os.path.basename(run.folder) for run in self._differing]
             difference["transports"] = [run.transport for run in self._differing]

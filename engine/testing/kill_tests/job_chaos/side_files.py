@@ -1,12 +1,17 @@
-"""Side files: those that a job's own code writes beside its output.
+"""Detects whether repeated tasks write twice to side files: files that a job's own code writes
+besides its output.
 
 An audit hook in each process of a run notes the size of such a file before it is opened. After the
-run, the lines that were added are counted for each place in the code, since the names of the files
-may differ between runs.
+run, the added lines are counted per place in the job's code, since the names of the files may
+differ between runs.
 
-The job *wrote twice* if a run under faults appended to an existing file, if all such runs grew a
-file that they updated in place, or if one left more lines in new files than the undisturbed run. A
-file is a harmless cache if it gets each entry once, or if the job creates it and reads it again.
+The job *wrote twice* in any of these cases:
+
+* a run under faults appended to an existing file;
+* every run under faults grew a file that it updated in place;
+* a run under faults left more lines in new files than the undisturbed run.
+
+A file is a harmless cache if it gets each entry once, or if the job creates it and reads it again.
 """
 
 from __future__ import annotations
@@ -35,7 +40,7 @@ LOG, CACHE, ALLOWED = "a log", "a cache", "allowed by --may-repeat"
 _PURPOSES = dict.fromkeys(("log", "logs", "logfile", "debug", "progress", "trace"), LOG) | {
     "cache": CACHE
 }
-"""The same, by a word of the path."""
+"""Words in a path that mark the file as a log or a cache, to which repeated writes are harmless."""
 _EVENTS = {
     "open": (0, ""),
     "os.rename": (1, REPLACE),
@@ -43,19 +48,21 @@ _EVENTS = {
     "tempfile.mkdtemp": (0, TEMPORARY),
     "tempfile.mkstemp": (0, TEMPORARY),
 }
-"""Position of the path and kind of the access, by audit event."""
+"""For each audit event of interest: the index of the path among its arguments, and the kind of
+access ("" if the flags of `open` decide)."""
 PATHS_SHOWN = 3
 
 
 class Access(Record):
-    """A line of the journal."""
+    """One access of the job's code to a file, as recorded in the run's `side-files` journal.
+    `place` is the function and line that made it."""
 
     path: str
     kind: str
     place: str
     by_logging: bool
     before: list[int] | None
-    """Size and time of the last change; None for a new file."""
+    """Size and modification time of the file before the access; None if it did not exist."""
 
 
 class Written(Record):
@@ -70,17 +77,19 @@ class Written(Record):
 
 
 Writes = dict[str, list[Written]]
-"""The side files of a run, by place."""
+"""The files that a job's own code wrote in one run, by the place in the code that wrote them."""
 
 
 # --- in the processes of a run -------------------------------------------------------------------
 
 
-@cache  # a copy of the coordinator has the hook already
+@cache  # a worker that was forked from the coordinator already has the hook
 def record_side_files(folder: str) -> None:
-    """Note the side files of this process in the folder of its run."""
+    """Install an audit hook that records which files the job's own code opens in this process. The
+    records go to a journal in `folder`."""
     noted: dict[str, set[tuple[str, str]]] = {}
-    # Not in the hook: the guard of a worker's import would take that for an effect of the job.
+    # Open the journal now instead of in the hook. A worker watches for files that are opened while
+    # it imports the job, and would blame this one on the job.
     journal = os.open(os.path.join(folder, JOURNAL), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666)
 
     def hook(event: str, arguments: tuple[Any, ...]) -> None:
@@ -137,7 +146,8 @@ def _state(path: str) -> list[int] | None:
 
 
 def read_side_files(folder: str) -> Writes:
-    """Return the side files of the run in this folder. Call it before the next run begins."""
+    """Return the files that the job's own code wrote during the run in `folder`, and how much each
+    grew. Call it before the next run changes these files."""
     files: dict[str, list[Access]] = {}
     with suppress(FileNotFoundError), open(os.path.join(folder, JOURNAL), "rb") as journal:
         for line in journal:
@@ -147,7 +157,8 @@ def read_side_files(folder: str) -> Writes:
     temporary = {path for path, accesses in files.items() if accesses[0].kind == TEMPORARY}
     temporary.add(os.path.realpath(folder))
     transient = _transient_places(files)
-    # Places whose files the job reads again; a kill may come before the reading.
+    # If the job reads back one file of a place in its code, all files of that place count as a
+    # cache, because a kill may have prevented the other reads.
     caching = {
         accesses[0].place
         for accesses in files.values()
@@ -166,9 +177,11 @@ def read_side_files(folder: str) -> Writes:
 
 
 def _transient_places(files: Mapping[str, list[Access]]) -> set[str]:
-    """Return the lines of the job that write temporary files: most were renamed or removed.
+    """Return the places in the job's code that write temporary files, meaning that most of their
+    files no longer exist.
 
-    A kill may leave such a file behind, and may prevent a noted file of any place.
+    A majority decides because a kill may leave a temporary file behind, or may come before an
+    ordinary file is created.
     """
     balance: Counter[str] = Counter()
     for path, accesses in files.items():
@@ -199,7 +212,12 @@ def _count_lines(path: str, start: int) -> int:
 
 
 def describe_side_files(runs: Mapping[str, Writes], allowed: Sequence[str]) -> list[dict[str, Any]]:
-    """Return an entry of the report for each place and purpose; the first run is undisturbed."""
+    """Return the report's entries on files that the job wrote besides its output, one per place in
+    its code and purpose of the file.
+
+    The first of `runs` must be the one without faults. `allowed` has the patterns of
+    `--may-repeat`.
+    """
     groups: dict[tuple[str, str], dict[str, list[Written]]] = {}
     for name, writes in runs.items():
         for place, files in writes.items():

@@ -54,14 +54,17 @@ from engine.testing.kill_tests.job_chaos.virtual_clock import VirtualClock
 REORDER_MAP, REPEAT_REDUCE = "reorder-map", "repeat-reduce"
 SKIP_COMBINE, NEST_COMBINE, COMMIT_SPLITS = "skip-combine", "nest-combine", "new-workers"
 STREAM_PIECES = 7
-"""Commands that get the lines of one block, with `REORDER_MAP`."""
+"""Number of pieces into which the experiment `REORDER_MAP` splits each block of a stream job. Each
+piece goes to its own process of the map command."""
 COMPARED_CALLS = (2, 3, 30)
-"""Calls before which the variables are compared: a buffer may be empty again when a task ends."""
+"""Numbers of the calls of `map` and `reduce` before which the job's variables are checked for
+changes. A check at the end of a task is not enough, because a buffer may be empty again by then."""
 _IMMUTABLE = {str, bytes, int, float, bool, type(None)}
 
 
 class Variation(Record):
-    """Conditions under which one worker at a time runs a job."""
+    """Conditions of one experimental run of a job: its virtual clock, its seeds, and how its
+    methods are called. Such a run has one worker at a time."""
 
     folder: str
     """Folder of the run, for its trace."""
@@ -72,21 +75,26 @@ class Variation(Record):
     hash_seed: int = interpreter.HASH_SEED
     random_seed: int = 0
     change: str = ""
-    """One of the constants above: a change in how the methods are called."""
+    """How the calls of the job's methods are changed, such as `REORDER_MAP` or `SKIP_COMBINE`; ""
+    for no change."""
     share: float = 0.0
-    """With `NEST_COMBINE`: the share of the values that is in the first of two parts."""
+    """For the change `NEST_COMBINE`, which combines a key's values in two parts: the fraction of
+    the values in the first part."""
     is_traced: bool = False
-    """Record the calls of methods and the variables that change, which takes time."""
+    """True to record the calls of the job's methods and the variables that change. This slows the
+    run."""
 
 
 def keep_hash_seed(seed: int) -> None:
-    """Let the hash seed of this coordinator count as the fixed one, which all workers get."""
+    """Make the workers of this coordinator use the experiment's hash seed instead of the engine's
+    usual fixed one."""
     vars(handover)["FIXED_SEED"] = handover.own_hash_seed()
     vars(interpreter)["HASH_SEED"] = seed
 
 
 def set_clock_and_random(variation: Variation) -> None:
-    """Give this process the clock and the random numbers of a variation."""
+    """Install the virtual clock of an experiment in this process, and seed `random` with the
+    experiment's seed."""
 
     def seed_in_copy(generator: Any) -> None:
         if generator is vars(random)["_inst"]:
@@ -99,14 +107,15 @@ def set_clock_and_random(variation: Variation) -> None:
     vars(random_states)["seed_anew"] = seed_in_copy
 
 
-@cache  # a copy of the coordinator has its clock already
+@cache  # a worker that was forked from the coordinator already has the clock
 def _install_clock(variation: Variation) -> None:
     on_read = partial(TraceWriter(variation.folder, step=0).note, CLOCK)
     VirtualClock(variation.clock_ns, variation.tick_ns, variation.shift_ns, on_read).install()
 
 
 class VariedWorker:
-    """Makes an executor call the methods of its job as a variation demands."""
+    """Patches a worker's executor so that it calls the job's methods as an experiment demands, for
+    example `map` twice or `combine` not at all."""
 
     def __init__(self, variation: Variation, step: int, executor: Executor) -> None:
         trace = TraceWriter(variation.folder, step)
@@ -115,7 +124,7 @@ class VariedWorker:
             executor.set_up()
         is_seeded = random.getstate() != random.Random(variation.random_seed).getstate()
         job = self._job = executor.job
-        # The real rule depends on the time that the splits have taken.
+        # Replace the usual rule for commits, which depends on how long the splits have taken.
         vars(executor)["should_commit"] = lambda: variation.change == COMMIT_SPLITS
         if not isinstance(executor, PythonExecutor):
             return
@@ -130,7 +139,7 @@ class VariedWorker:
         trace.note(RECORDS, str(job.records))
         if job.combine is not None:
             trace.note(HAS_COMBINE, "")
-        # With hooks for splits, map may keep state between the records of one.
+        # A job with `start_split` or `end_split` may keep state between the records of a split.
         is_stateless = has_method(job, "map") and not executor._hooks.has_split_hooks
         if variation.change == REORDER_MAP and is_stateless:
             self._reorder_map(executor)
@@ -240,7 +249,8 @@ class VariedWorker:
 
 
 def _copy(value: Any) -> Any:
-    """Return a value that later calls of the job cannot change."""
+    """Return a deep copy of a value, so that later calls of the job cannot change it. Immutable
+    values are returned as they are."""
     items = value if type(value) is tuple else (value,)
     return value if _IMMUTABLE.issuperset(map(type, items)) else deepcopy(value)
 
@@ -254,7 +264,8 @@ def _map_in_pieces(
 
 
 def _own_methods(job: Job) -> list[str]:
-    """Return the methods that the job's author has written, and `line`, which shows keys."""
+    """Return the names of the methods to trace: those that the job's author has written, and
+    `line`, whose calls link output lines to keys."""
     written = (name for name in METHODS if name == "line" or has_method(job, name))
     return [name for name in written if not isinstance(getattr(job, name), Aggregation)]
 
@@ -270,7 +281,8 @@ def _note_drops(
 def _combine_nested(
     combine: Callable[..., Any], table: GroupTable, share: float, key: Any, values: list[Any]
 ) -> list[Pair]:
-    """Combine two parts of the values, each in the same way, and then their results."""
+    """Split the values in two, combine each part recursively, and then combine the results. This
+    tests whether `combine` is associative."""
     if len(values) > 2:
         cut = max(1, int(len(values) * share))
         nested = partial(_combine_nested, combine, table, share, key)
@@ -282,7 +294,8 @@ def _combine_nested(
 
 
 def _as_stored(table: GroupTable, values: list[Any]) -> list[Any]:
-    """Return values as `combine` gets them from the engine, with tuples for lists and so on."""
+    """Return values as they come back from the engine's table, which is how `combine` receives
+    them. For example, lists become tuples."""
     if _IMMUTABLE.issuperset(map(type, values)):
         return values
     found: list[Any] = []
@@ -291,7 +304,8 @@ def _as_stored(table: GroupTable, values: list[Any]) -> list[Any]:
         found.extend(stored[1:])
         return []
 
-    for value in (None, *values):  # a single value would not be combined
+    # Add a dummy value first, because the table does not combine a key with a single value.
+    for value in (None, *values):
         table.add("", value)
     table.combine(take)
     return found

@@ -20,7 +20,8 @@ from engine.mapreduce.loading.job_sources import is_standard_library, is_user_fi
 
 _SECONDS = ("time", "monotonic", "perf_counter", "process_time", "thread_time")
 _TIMERS = (*_SECONDS[1:], "sleep")
-"""Functions that have nothing to do with the date."""
+"""Functions of `time` that measure or wait for durations, and so are not affected by a shift of the
+date."""
 _REAL_DATE = ("logging", "http")
 """Packages of the standard library that keep the real date, for log lines and for cookies."""
 _is_user_file = cache(is_user_file)
@@ -32,7 +33,8 @@ class VirtualClock:
     def __init__(
         self, start_ns: int, tick_ns: int, shift_ns: int, on_read: Callable[[str], None]
     ) -> None:
-        """`shift_ns` moves the date, but no timer. `on_read` gets the place of each reading."""
+        """`shift_ns` is added to the date, but not to timers such as `time.monotonic`. `on_read` is
+        called with the file and line of each reading."""
         self._now, self._tick, self._shift, self._on_read = start_ns, tick_ns, shift_ns, on_read
 
     def install(self) -> None:
@@ -69,12 +71,14 @@ class VirtualClock:
         self._now += int(seconds * 1e9)
 
     def _replace(self, name: str, count: int, virtual: Callable[..., Any]) -> None:
-        """Replace a function of `time` for the user's calls with `count` arguments."""
+        """Replace a function of `time`, so that `virtual` handles the calls from the user's code
+        that have `count` arguments."""
         is_date = name.removesuffix("_ns") not in _TIMERS
         setattr(time, name, _Function(getattr(time, name), count, virtual, is_date))
 
     def _replace_method(self, cls: type, name: str, constructor: str) -> None:
-        """Replace a method in the type itself: with a subclass, checks of types would fail."""
+        """Patch a class method of a `datetime` type so that it uses the virtual clock. The built-in
+        type itself is changed, because a subclass would break type checks."""
         import ctypes
 
         real = vars(cls)[name]
@@ -89,7 +93,12 @@ class VirtualClock:
 
 
 class _Function:
-    """Replacement of a built-in function, which as an attribute of a class is no method either."""
+    """Replacement for a function of `time` that uses the virtual clock when the user's code calls
+    it.
+
+    It is an object instead of a Python function so that, like the built-in, it does not become a
+    bound method when it is stored in a class.
+    """
 
     def __init__(
         self, real: Callable[..., Any], count: int, virtual: Callable[..., Any], is_date: bool

@@ -26,22 +26,23 @@ class InvalidReply(Exception):
 
 
 class RequestFailed(Exception):
-    """A request or an attempt to connect has got an error, and the connection can still be used."""
+    """A request or an attempt to connect failed with an error that leaves the connection usable."""
 
 
 class Connection(Protocol):
-    """The way from a client to its node. After an OSError it is replaced."""
+    """Interface of a client's non-blocking connection to its node. After an OSError, the client
+    closes it and opens a new one."""
 
     socket: socket.socket
     event: int
-    """The event of the socket at which `advance` is due."""
+    """Selector event (readable or writable) on `socket` after which `advance` must be called."""
     is_ready: bool
 
     def send(self, request: Operation) -> None: ...
 
     def advance(self, request: Operation | None) -> Operation | None:
-        """Return the open request with its result, or None if that has not arrived yet. Raises
-        RequestFailed and InvalidReply."""
+        """Handle an event on the socket. Return the pending request with its result, or None if the
+        reply has not arrived yet. Raises RequestFailed or InvalidReply."""
 
     def close(self) -> None: ...
 
@@ -64,8 +65,10 @@ class LoadClient:
 
 
 class LoadClients(Closeable):
-    """Clients that pass each operation to `record` when it ends. `connect` takes a node's name, and
-    returns None if that node does not listen."""
+    """Drives a set of clients from one thread, and passes each finished operation to `record`.
+
+    `connect(node)` must return a new connection, or None if that node is not listening.
+    """
 
     def __init__(
         self,

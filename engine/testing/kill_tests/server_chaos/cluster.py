@@ -1,4 +1,4 @@
-"""The nodes under test, with their ports, their temporary folders and the way to reach them."""
+"""The nodes under test: their ports, their temporary folders, and how clients connect to them."""
 
 from __future__ import annotations
 
@@ -28,12 +28,13 @@ from engine.testing.kill_tests.server_chaos.server import UserServer
 from engine.testing.kill_tests.server_chaos.workload import CAS
 
 PORTS = range(12_000, 22_000)
-"""Ports that the kernel does not assign, so that no connection takes ours during a restart."""
+"""Range from which the servers' ports are chosen. It is below the kernel's ephemeral ports, so no
+outgoing connection can take a server's port while the server restarts."""
 
 
 class Cluster(Closeable):
-    """Nodes that are not started yet. Nothing of them remains after `close` or the end of this
-    process. If they are `traced`, they can lose power."""
+    """Base class for the nodes under test; the caller starts them. Their processes and files are
+    removed by `close`, or when this process ends. Power losses need `traced`."""
 
     has_cas = False
     is_from_file = False
@@ -44,7 +45,8 @@ class Cluster(Closeable):
         self.logs: list[Log] = []
         self.network: Network | None = None
         self.network_problem = ""
-        """The reason why there is no network that can be partitioned, and the cure."""
+        """Reason why the nodes have no network that can be partitioned, with advice on how to fix
+        that; empty if they have one."""
         self._cleanup, self._is_traced = cleanup, traced
         self.port = self._claim_port()
         self._keeper = cleanup.enter_context(Keeper(()))
@@ -58,7 +60,8 @@ class Cluster(Closeable):
         raise NotImplementedError
 
     def cas_problem(self) -> str:
-        """Return why no compare-and-set has ever returned, or "" if one has or there are none."""
+        """Return the reason why no compare-and-set has ever completed. Return "" if one has, or if
+        the client has no `cas` method."""
         return ""
 
     def is_exposed(self) -> bool:
@@ -91,7 +94,7 @@ class Cluster(Closeable):
         self.servers[node] = self._cleanup.enter_context(server)
 
     def _claim_port(self) -> int:
-        """Return a free port, which no other run chooses until `close`."""
+        """Return a free port, and reserve it against other test runs until `close`."""
         claim = self._cleanup.enter_context(socket.socket(socket.AF_UNIX))
         for port in SystemRandom().sample(PORTS, 100):
             with suppress(RefusedError, OSError), bind_socket(("127.0.0.1", port), "clients"):
@@ -101,7 +104,8 @@ class Cluster(Closeable):
 
 
 class RedisServer(Cluster):
-    """The one node of a command, which the built-in client reaches at a loopback address."""
+    """A single server that is started by a command line. The built-in client talks to it in Redis'
+    protocol at a loopback address."""
 
     NODE = "the server"
 
@@ -134,8 +138,12 @@ class RedisServer(Cluster):
 
 
 class FileCluster(Cluster):
-    """The nodes of a cluster file, each in a network namespace if these are allowed, and else at a
-    loopback address of its own. Raises EngineError for a mistake in the file."""
+    """The nodes that a user's cluster file describes. Raises EngineError for a mistake in that
+    file.
+
+    Each node gets its own network namespace if the system allows that, and otherwise its own
+    loopback address.
+    """
 
     is_from_file = True
 
@@ -176,5 +184,6 @@ class FileCluster(Cluster):
 
 
 def _loopback_hosts(port: int, count: int) -> list[str]:
-    """Return addresses that no run with another claimed port has, so that fixed ports work too."""
+    """Return a loopback address for each node. The addresses are derived from the run's reserved
+    port, so parallel runs do not collide even if their servers use fixed ports."""
     return [f"127.{port >> 8}.{port & 255}.{number}" for number in range(1, count + 1)]

@@ -1,4 +1,5 @@
-"""The user's Python file that describes a cluster: `command(node)`, and a class `Client`."""
+"""Loads the user's cluster file: Python code that defines `command(node)`, to start a node, and a
+class `Client`."""
 
 from __future__ import annotations
 
@@ -19,7 +20,8 @@ ERROR_CHARS_MAX = 200
 
 
 class Node:
-    """A node as the user's file sees it. Its ports and `shared_dir` are the same on all nodes."""
+    """Description of one node, as it is passed to the user's `command` and `Client`. The ports and
+    `shared_dir` are the same for all nodes."""
 
     def __init__(
         self, number: int, host: str, port: int, peer_port: int, folder: str, shared_dir: str
@@ -35,11 +37,13 @@ class Node:
 
 
 class WrongUse(BaseException):
-    """A mistake of the client that no fault can cause. Its own handlers do not catch this."""
+    """A mistake in the user's `Client` that no fault can explain. It derives from BaseException so
+    that the client's own `except Exception` does not swallow it."""
 
 
 class ClusterFile:
-    """A loaded file. The constructor and `command` raise UsageError for a mistake in it."""
+    """The user's cluster file, loaded as a module. The constructor and `command` raise UsageError
+    for a mistake in the file."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -81,7 +85,8 @@ class ClusterFile:
         )
 
     def describe(self, error: BaseException) -> str:
-        """Return an exception as one line, with the last line of this file that has led to it."""
+        """Format an exception as one line, followed by the innermost line of the user's file in its
+        traceback."""
         lines = [
             line
             for frame, line in traceback.walk_tb(error.__traceback__)
@@ -133,6 +138,9 @@ def execute(client: Any, kind: str, key: str, argument: Any) -> object:
 
 
 def looks_like_mistake(error: BaseException) -> bool:
-    """Return whether an error points to wrong code. A None may come from a reply during a fault."""
+    """Return whether an exception suggests a bug in the user's client, such as a NameError.
+
+    Errors that mention `NoneType` do not count, because a reply during a fault may be None.
+    """
     is_about_code = isinstance(error, NameError | ImportError | AttributeError | TypeError)
     return is_about_code and "NoneType" not in str(error)

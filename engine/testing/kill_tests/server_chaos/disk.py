@@ -22,16 +22,22 @@ from engine.testing.kill_tests.server_chaos.faults import (
 )
 
 Aim = tuple[str, int]
-"""A moment, or "" for none, and the number of fitting operations to skip."""
+"""Specifies the file operation at which a server is killed: a moment such as "sync" (see
+`faults.MOMENTS`), and the number of matching operations to skip first. The moment "" means no kill.
+"""
 MOMENT_AFTER = {"write": AFTER_WRITE, "store into": AFTER_WRITE, "sync": "", "sync all of": ""}
-"""Moments by the verb of an operation; all others change metadata."""
+"""Moment for a kill that each verb of a recorded operation matches; "" for none. Verbs that are not
+listed match the moment "metadata"."""
 NAMES_REPORTED_MAX = 5
 TEAR_ATTEMPTS = 8
 
 
 class AimingRecorder(Recorder):
-    """Recorder that kills the server at an operation. `next_request` returns a request of the
-    launcher, or an empty list if none is waiting."""
+    """Recorder that can kill the server at a chosen file operation.
+
+    It calls `next_request` to poll for commands from the test, such as a new target for the kill.
+    That function returns an empty list if none is waiting.
+    """
 
     def __init__(self, folder: str, tree: Tree, next_request: Callable[[], list[Any]]) -> None:
         super().__init__(folder, tree)
@@ -39,7 +45,8 @@ class AimingRecorder(Recorder):
         self._aim, self._killed_at = ("", 0), ""
 
     def run(self, start: Callable[[], object], aim: Aim) -> tuple[int | None, str]:
-        """Run the server to its end; return its exit code, and where an aimed kill hit it."""
+        """Run the server until it ends. Return its exit code, and a description of the file
+        operation at which it was killed, or ""."""
         self._tracer, self._aim, self._killed_at = Tracer(self), aim, ""
         return self._tracer.run(start), self._killed_at
 
@@ -75,8 +82,11 @@ class AimingRecorder(Recorder):
 
 
 class RecordedDisk:
-    """A folder whose recording spans kills, so that unsynced data stays unsynced until a power
-    loss. Methods raise Undecided if the recording is incomplete."""
+    """A server's data folder, with a recording of its changes that continues across restarts.
+
+    So data that was unsynced at a kill can still be lost in a later power loss. Methods raise
+    Undecided if the recording is incomplete.
+    """
 
     def __init__(self, folder: str, next_request: Callable[[], list[Any]]) -> None:
         self._folder, self._next_request, self._writer = folder, next_request, FolderWriter(folder)
@@ -89,7 +99,8 @@ class RecordedDisk:
         replay = Replay(self._tree, operations)
         replay.advance(len(operations))
         if kind == TORN_WRITE:
-            plain = replay.state(), replay.lost_state()  # the other kinds leave these
+            # Prefer a state that differs from those that a kill and a plain power loss leave.
+            plain = replay.state(), replay.lost_state()
             torn = (_torn_state(replay, rng) for _ in range(TEAR_ATTEMPTS))
             state = next((one for one in torn if one not in plain), plain[1])
         else:  # a new name may reach the disk before its data
@@ -109,8 +120,11 @@ class RecordedDisk:
 
 
 def _torn_state(replay: Replay, rng: Random) -> State:
-    """Return a torn state. Random sectors seldom give a record an intact beginning with a lost
-    middle or end, which only a checksum detects, so most states tear just the last write."""
+    """Return the folder's contents after a power loss that tears unsynced writes.
+
+    Usually only the last write to each file is torn, by losing a sector in its middle or its end.
+    Only a checksum detects such a record, and random sectors would seldom produce one.
+    """
 
     def without_middle(node: int) -> LossPlan:
         writes = [change for change in replay.unsynced_data[node] if not change.truncates]

@@ -1,4 +1,5 @@
-"""The files that a run leaves: its history and logs, and after a failure a page and the data."""
+"""Saves the evidence of a server test: the history and logs, and after a failure an HTML page and
+the nodes' data."""
 
 from __future__ import annotations
 
@@ -17,7 +18,8 @@ KEYS_SHOWN_MAX = 10
 
 
 def save_evidence(folder: str, run: ServerRun, cluster: Cluster) -> None:
-    """Fill a folder after a run. Raises OSError, and RefusedError if a node has too much data."""
+    """Write the history and logs of a finished run to `folder`, and after a failure also the nodes'
+    data. Raises OSError, or RefusedError if a node has too much data."""
     operations = sorted(chain(*run.workload.history.values()), key=lambda one: one.called)
     with open(os.path.join(folder, "history.jsonl"), "x", encoding="utf-8") as file:
         file.writelines(history_lines(operations))

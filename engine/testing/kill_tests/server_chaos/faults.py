@@ -17,28 +17,32 @@ KINDS = {
     POWER_LOSS: "a kill that also undoes changes to files that were not synced",
     TORN_WRITE: "a power loss that keeps some parts of the writes that were not synced",
 }
-"""Descriptions by kind, from the mildest to the harshest."""
+"""Description of each kind of fault, ordered from the mildest to the harshest."""
 DISK_KINDS = frozenset((POWER_LOSS, TORN_WRITE))
-"""Kinds for which the nodes are traced."""
+"""Kinds of faults that need a recording of the nodes' file operations."""
 CRASH_KINDS = DISK_KINDS | {KILL}
 MOMENTS = ("any", "sync", "write", "metadata", "recovery")
-"""Moments at which a traced server is killed. A crash in the recovery follows one at any time."""
+"""Moments at which a traced server can be killed: at any time, before a sync, after a write, after
+a change of metadata, or during its recovery from a first kill."""
 ANY_TIME, BEFORE_SYNC, AFTER_WRITE, AFTER_METADATA, IN_RECOVERY = MOMENTS
 SERIES = 4
-"""Number of crashes in a series."""
+"""Number of crashes in one fault that kills a server repeatedly, each time at a different file
+operation."""
 SKIPPED_MAX = 16
 ROTATION_STEPS = 12
 
 
 class ServerFault(Record):
-    """A fault that follows `writes` acknowledged writes. `victims` has the nodes that it hits.
+    """A planned fault, which begins after `writes` acknowledged writes. `victims` has the groups of
+    nodes that it hits.
 
-    It lasts for at most `seconds`, until the other nodes have written as much again. A partition
-    with several groups of victims rotates: it moves to the next at the first write of the others.
+    It lasts until the other nodes have acknowledged `writes` more writes, but at most `seconds`. A
+    partition with several groups of victims rotates: it moves on to the next group as soon as the
+    other nodes acknowledge a write.
 
-    A crash is a series: for each number in `skips`, the first victim is killed at the file
-    operation that fits the `moment` after that many others. The series ends if there is no such
-    operation.
+    A crash is repeated once for each number in `skips`. The first victim is killed at a file
+    operation that matches `moment`, after that number of matching operations have been skipped. The
+    repetitions end if no such operation comes.
     """
 
     kind: str
@@ -51,8 +55,9 @@ class ServerFault(Record):
 
 
 class FaultEvent(Record):
-    """A fault of some `nodes` that lasted from `at` to `until`, in nanoseconds of the history's
-    clock. `requests` counts those that were open at its beginning, or sent during it."""
+    """A fault that was injected into `nodes`. It lasted from `at` to `until`, in nanoseconds of the
+    history's clock. `requests` counts the requests that were open when it began or were sent during
+    it."""
 
     number: int
     kind: str
@@ -68,7 +73,8 @@ class FaultEvent(Record):
 
 
 def server_kinds(only: Sequence[str], node_count: int) -> list[str]:
-    """Return these kinds, or else all that fit, with the mildest first. Raises UsageError."""
+    """Return the kinds of faults named in `only`, or else all that suit the number of nodes, with
+    the mildest first. Raises UsageError."""
     if PARTITION in only and node_count == 1:
         raise UsageError("A partition needs several nodes: give a cluster file, and --nodes.")
     kinds = [kind for kind in KINDS if kind != PARTITION or node_count > 1]
@@ -81,9 +87,12 @@ def server_kinds(only: Sequence[str], node_count: int) -> list[str]:
 def fault_round(
     seed: int, number: int, kinds: Sequence[str], nodes: Sequence[str], seconds: float
 ) -> Iterator[ServerFault]:
-    """Yield faults of each kind. Round 1 aims at the first operations that fit, and later ones
-    reach further. The kinds keep their order, so that a failure tends to name the mildest fault
-    that causes it."""
+    """Yield the faults of round `number`, which include every one of `kinds`.
+
+    In round 1, crashes hit the first matching file operations; later rounds skip more of them. The
+    kinds are not shuffled, so that a failure tends to be blamed on the mildest fault that causes
+    it.
+    """
     rng, reach = Random(f"{seed} {number}"), range(min(number * SERIES, SKIPPED_MAX))
     moments = MOMENTS if DISK_KINDS.intersection(kinds) else [ANY_TIME] * len(MOMENTS)
 
@@ -118,13 +127,15 @@ def fault_round(
 
 
 def _minorities(nodes: Sequence[str], rng: Random) -> list[tuple[str, ...]]:
-    """Return largest minorities in random order, such that each node is in at least one."""
+    """Return groups of nodes in random order, each as large as a minority can be. Every node is in
+    at least one group."""
     size, order = max(1, (len(nodes) - 1) // 2), rng.sample(nodes, len(nodes))
     return [tuple(sorted((order * 2)[at : at + size])) for at in range(0, len(nodes), size)]
 
 
 def _rotation(groups: Sequence[tuple[str, ...]], rng: Random) -> list[tuple[str, ...]]:
-    """Return a random order of groups in which none follows itself."""
+    """Return a random sequence of `ROTATION_STEPS` groups, in which no group occurs twice in a
+    row."""
     steps = [rng.choice(groups)]
     while len(steps) < ROTATION_STEPS:
         steps.append(rng.choice([group for group in groups if group != steps[-1]]))

@@ -1,15 +1,18 @@
-"""The processes that run the code of a cluster file, and the run's connection to each of them.
+"""Runs the `Client` class of a user's cluster file in separate processes, and connects the test to
+them.
 
     python -m engine.testing.kill_tests.server_chaos.file_clients FILE
 
-This process loads the file once, and forks a process for each client, which is killed if it hangs::
+This process loads the file once, and forks a process for each client, which is killed if it hangs.
+It receives these messages from the test::
 
     [[arguments of a `Node`, …]]         first; the response is [commands, has cas, mistake]
     [client, node's index, namespace]    with the client's channel: start it; no response
     [client]                             kill it; no response
 
-On its own channel a client gets [kind, key, argument]. It sends [READY], [DONE, result], or
-[FAILED or SUSPECT or WRONG, error]; after an error it makes a new `Client`, and is READY again.
+Each client process has its own channel, on which it receives [kind, key, argument]. It sends
+[READY], [DONE, result], or [FAILED or SUSPECT or WRONG, error]. After an error it creates a new
+`Client` and sends [READY] again.
 """
 
 from __future__ import annotations
@@ -63,15 +66,19 @@ NO_PROXY = {"no_proxy": "*", "NO_PROXY": "*"}
 
 
 class FileClients(Closeable):
-    """The process of a file. Raises UsageError for a mistake in it, or if it does not load within
-    `timeout` seconds. `nodes` has the arguments of each `Node`."""
+    """Handle of the helper process that loads the user's cluster file and forks its clients.
+
+    `nodes` has the constructor arguments of each `Node`. Raises UsageError if the file has a
+    mistake, or does not load within `timeout` seconds.
+    """
 
     def __init__(
         self, keeper: Keeper, path: str, nodes: Sequence[Sequence[object]], log: Log, timeout: float
     ) -> None:
         self.path = path
         self.working_calls: set[str] = set()
-        """The kinds of operations that have succeeded, and "" once a `Client` was made."""
+        """Kinds of operations that have succeeded at least once. It includes "" once a `Client`
+        object has been constructed."""
         self.last_errors: dict[str, str] = {}
         self._numbers = count()
         self._process = Helper(keeper, "file_clients", [path], NO_PROXY, log)
@@ -96,7 +103,7 @@ class FileClients(Closeable):
     def connect(self, index: int, namespace: str) -> FileConnection:
         """Start a client of a node."""
         if has_message(self._process.channel):
-            self._process.receive()  # raises, since only its end is sent unasked
+            self._process.receive()  # raises: the only unrequested message is the end of file
         number, (ours, theirs) = next(self._numbers), socket.socketpair()
         with theirs:
             send_message(self._process.channel, number, index, namespace, fds=[theirs.fileno()])
@@ -143,7 +150,8 @@ class FileConnection:
 def _refuse_other_servers(
     hosts: set[str], taken_ports: set[int], event: str, arguments: tuple[Any, ...]
 ) -> None:
-    """Audit hook for a client that shares the machine's network, and could reach any server."""
+    """Audit hook that raises WrongUse if the user's client contacts anything but the nodes under
+    test. It is needed when the client has no network namespace of its own."""
     if event in ("socket.connect", "socket.sendto", "socket.sendmsg"):
         address = arguments[1]
         if isinstance(address, tuple) and (address[0] not in hosts or address[1] in taken_ports):
@@ -154,8 +162,8 @@ def _refuse_other_servers(
 
 
 def _serve(file: ClusterFile, node: Node, channel: socket.socket) -> None:
-    """Run requests until the channel is closed. After an error a late reply may still arrive, so
-    the `Client` is replaced."""
+    """Execute the test's requests with the user's `Client` until the channel is closed. After an
+    error the `Client` is replaced, because a late reply might still arrive on its connection."""
     while True:
         client = None
         try:

@@ -1,4 +1,5 @@
-"""Helper processes of a run, their logs, and the messages to and from them: one JSON value each."""
+"""Starts the helper processes of a server test, and exchanges messages with them. Each message is
+one JSON value."""
 
 from __future__ import annotations
 
@@ -53,14 +54,15 @@ class Log(Closeable):
         self._start = self.file.tell()
 
     def last_lines(self) -> list[str]:
-        """Return the end of the last section."""
+        """Return the last lines that were written since `begin_section`."""
         start = max(self._start, os.fstat(self.file.fileno()).st_size - LOG_BYTES)
         text = os.pread(self.file.fileno(), LOG_BYTES, start).decode(errors="replace")
         return text.splitlines()[-LOG_LINES:]
 
 
 class Helper(Closeable):
-    """A module of this package that runs as a child of a keeper. Its stdin is the `channel`."""
+    """A helper process that runs one module of this package. The `keeper` starts it, and kills it
+    at the end. Messages are exchanged over `channel`, a socket that is the helper's stdin."""
 
     def __init__(
         self,

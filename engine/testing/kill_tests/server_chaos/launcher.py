@@ -1,9 +1,10 @@
-"""Parent process of a server under test, which starts it again and again.
+"""Parent process of a server under test, which starts and restarts it on request.
 
     python -m engine.testing.kill_tests.server_chaos.launcher FOLDER NAMESPACE COMMAND…
 
-The server is traced unless FOLDER is "", and runs in a network NAMESPACE unless that is "". A
-response is [result, reason why there is no verdict]::
+The server is traced unless FOLDER is "", and runs in a network NAMESPACE unless that is "". The
+table lists the requests and their results. A response is [result, error], where an error prevents a
+verdict::
 
     ["start", moment, skipped]   [exit code, where an aimed kill hit], once all processes have ended
     ["aim", moment, skipped]     no response; it is read while the server runs

@@ -1,6 +1,7 @@
-"""Requests to the nodes, and waits for their replies.
+"""Sends requests to the nodes under test, and waits for their replies.
 
-Steps end after numbers of replies, so a slow machine checks as much for each fault as a fast one.
+Each step of the test ends after a number of replies instead of after a time, so a slow machine
+checks as much per fault as a fast one.
 """
 
 from __future__ import annotations
@@ -18,14 +19,19 @@ from engine.testing.kill_tests.server_chaos.workload import READ, WRITE, ServerW
 from engine.verify.history import Operation
 
 CLIENTS_OF_ONE_NODE = 6
-"""A server with the usual backlog of 5 accepts that many connections at once."""
+"""Number of clients if there is only one node. A server with the usual listen backlog of 5 can take
+this many connections at once."""
 CLIENTS_PER_NODE = 4
 PAUSE_SECONDS = 0.02
-"""Mean pause of a cluster's clients, which leaves processor time to a node that starts."""
+"""Mean pause between the requests of each client of a cluster. It leaves processor time for a node
+that is starting."""
 CALLS_PER_TIMEOUT = 6
-"""Number of calls of a file's client that may hang, one after the other, within a run's timeout."""
+"""Number of calls of the user's client that can time out in a row within the run's timeout. Each
+call gets this fraction of that timeout."""
 HASTY_SECONDS_MIN, HASTY_LATENCIES, HASTY_SHARE = 0.15, 10, 0.2
-"""A hasty client waits that long, that many usual latencies, or that share of the step so far."""
+"""Determine the timeout of a hasty client, one that gives up early. It is the largest of
+`HASTY_SECONDS_MIN`, `HASTY_LATENCIES` times the median latency, and `HASTY_SHARE` of the time that
+the current step has taken."""
 LATENCIES_KEPT = 100
 
 
@@ -41,16 +47,19 @@ class NodeExited(Exception):
 
 
 class NoReply(Exception):
-    """No request of this kind to the node has succeeded within the timeout. `key` is one that could
-    not be read, although others could."""
+    """No request of this kind through the node has succeeded within the timeout. If only some keys
+    could not be read, `key` names one of them."""
 
     def __init__(self, node: str, kind: str, last_error: str, key: str = "") -> None:
         self.node, self.kind, self.last_error, self.key = node, kind, last_error, key
 
 
 class Load:
-    """Sender of a workload's requests. Its waits raise RunEnded, NodeExited and InvalidReply, and
-    NoReply after `timeout` seconds without progress. They return early after an aimed kill."""
+    """Sends a workload's requests to the nodes, and waits for the replies.
+
+    Methods that wait raise RunEnded, NodeExited or InvalidReply, and NoReply after `timeout`
+    seconds without progress. They return early if a server is killed at a targeted file operation.
+    """
 
     def __init__(
         self, cluster: Cluster, workload: ServerWorkload, timeout: float, stop_event: Event
@@ -67,7 +76,8 @@ class Load:
         self.sent = 0
         """The number of random requests so far."""
         self.starting: set[str] = set()
-        """The nodes through which no request has succeeded since the caller has added them."""
+        """Nodes that were started or restarted and have not answered a request since. The caller
+        adds a node when it starts it."""
 
     def clients(self) -> LoadClients:
         """Return new clients of all nodes, which record their operations in the workload."""
@@ -75,8 +85,8 @@ class Load:
         return LoadClients(clients, self._cluster.connect, self._record)
 
     def write(self, clients: LoadClients, count: int) -> None:
-        """Send random requests until that many new writes are acknowledged, and one through each
-        node. Some requests stay open."""
+        """Send random requests until `count` new writes are acknowledged, including at least one
+        through each node. Some requests are left open, so that the next fault can hit them."""
         self._begin_step()
 
         def silent_nodes() -> list[str]:
@@ -93,8 +103,8 @@ class Load:
     def write_through(
         self, clients: LoadClients, nodes: Collection[str], count: int, seconds: float
     ) -> bool:
-        """Send random requests for at most `seconds`, until that many new writes through these
-        nodes are acknowledged. Return whether any is."""
+        """Send random requests until `count` new writes through these nodes are acknowledged, for
+        at most `seconds`. Return whether at least one was."""
         self._begin_step()
         self._exchange(
             clients, self._request, lambda: int(self._count_writes(nodes) < count), seconds
@@ -102,11 +112,12 @@ class Load:
         return self._count_writes(nodes) > 0
 
     def take_over(self, clients: LoadClients, nodes: Collection[str], seconds: float) -> bool:
-        """Let these nodes read the last keys of the step before, and then write one new key, within
-        `seconds`; return whether they have.
+        """Wait until these nodes, the majority side of a partition, serve requests. Return whether
+        they do within `seconds`.
 
-        They get few requests, and the others many. So a leader that was cut off gets a longer log
-        than its successor, which tests the elections that follow.
+        They must first read the keys that were written last, and then write one new key. They get
+        few requests, and the other nodes get many. So a leader that was cut off ends up with a
+        longer log than its successor, which tests the elections that follow.
         """
         self._unread = {keys[-1] for keys in self._written.values() if keys}
         self._begin_step()
@@ -125,7 +136,8 @@ class Load:
         return self._count_writes(nodes) > 0
 
     def send(self, clients: LoadClients) -> None:
-        """Take the replies that have arrived, and let the idle clients send random requests."""
+        """Receive the replies that have arrived, and send a random request from each idle
+        client."""
         clients.receive(0)
         clients.send(self._request)
 
@@ -159,7 +171,8 @@ class Load:
                 raise NoReply(node, READ, clients.last_errors.get(node, ""), key)
 
     def can_write(self, key: str, seconds: float) -> bool:
-        """Return whether one write, which is not recorded, succeeds within `seconds`."""
+        """Try one write that is not recorded in the history, and return whether it succeeds within
+        `seconds`."""
         ended: list[Operation] = []
 
         def request(client: LoadClient, now: int) -> Operation:
@@ -171,9 +184,13 @@ class Load:
         return any(operation.completed for operation in ended)
 
     def _clients_of(self, node: str) -> list[LoadClient]:
-        """Return the clients of a node. Of a file's, the first is patient, and so gets the reply
-        to a request that a fault has delayed. The others are hasty, and so notice at once when the
-        node works again. In a cluster the last only reads, and so goes on where writes hang."""
+        """Return new clients for one node.
+
+        With a user's cluster file, they have different roles. The first has a long timeout, so it
+        gets the reply to a request that a fault has delayed. The others give up early, so they
+        notice at once when the node works again. If there are several nodes, the last client only
+        reads, so it keeps going where writes hang.
+        """
         if not self._cluster.is_from_file:
             return [LoadClient(number + 1, node) for number in range(CLIENTS_OF_ONE_NODE)]
         is_alone = len(self._cluster.servers) == 1
@@ -227,8 +244,11 @@ class Load:
         missing: Callable[[], int],
         timeout: float,
     ) -> bool:
-        """Run clients until no reply is missing, or an aimed kill has hit. Return False if the
-        number of missing replies stays the same for `timeout` seconds."""
+        """Send and receive requests until `missing()` is 0, or until a server is killed at a
+        targeted file operation.
+
+        Return False if `missing()` stays the same for `timeout` seconds, and otherwise True.
+        """
         before, deadline = 0, 0.0
         while (count := missing()) > 0:
             if self._stop_event.is_set():

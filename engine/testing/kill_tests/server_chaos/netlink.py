@@ -1,4 +1,5 @@
-"""Links, addresses, routes and rules of the current network namespace, without the program `ip`.
+"""Configures links, addresses, routes and rules in the current network namespace, without the
+program `ip`.
 
 The messages are those of rtnetlink(7). All functions raise OSError.
 """
@@ -16,17 +17,20 @@ INFO_KIND, INFO_DATA, VETH_PEER = 1, 2, 1
 LOCAL_ADDRESS, ROUTE_GATEWAY, RULE_DESTINATION, RULE_SOURCE = 2, 5, 1, 2
 IS_UP, MAIN_TABLE, STATIC_ROUTE, UNICAST, BLACKHOLE = 1, 254, 4, 1, 6
 HEADER = struct.Struct("IHHII")
-"""Length, kind, flags, sequence number and sender."""
+"""Layout of a netlink message's header: length, kind, flags, sequence number and sender."""
 LINK = struct.Struct("4xiII")
-"""Index, flags, and the mask of the flags to change."""
+"""Layout of a message about a network interface: its index, its flags, and the mask of the flags to
+change."""
 ADDRESS = struct.Struct("BB2xI")
-"""Family, length of the prefix, and index of the link."""
+"""Layout of a message about an address: family, prefix length, and index of the interface."""
 ROUTE = struct.Struct("BBBxBBxB4x")
-"""Family, prefix lengths of destination and source, table, origin, and action. Also of a rule."""
+"""Layout of a message about a route or a routing rule: family, prefix lengths of destination and
+source, table, origin, and action."""
 
 
 def add_cable(name: str, other_name: str, other_namespace: int) -> None:
-    """Create a pair of connected links, of which the other is in the namespace of a descriptor."""
+    """Create a veth pair: the interface `name` in the current namespace, and `other_name` in the
+    namespace that the descriptor `other_namespace` refers to."""
     other = LINK.pack(0, 0, 0) + _field(LINK_NAME, other_name.encode() + b"\0")
     other += _field(LINK_NAMESPACE, struct.pack("I", other_namespace))
     info = _field(INFO_KIND, b"veth") + _field(INFO_DATA, _field(VETH_PEER, other))

@@ -2,9 +2,9 @@
 
     python -m engine.testing.kill_tests.server_chaos.network HOST…
 
-This process is the router. It needs no root, and no link leads out of its namespaces. Its first
-message is [a path to the namespace of each node, reason why there are none]. Then a request is
-[[source, destination], …], the pairs of hosts to block from now on, and its response is [number of
+This process is the router. It needs no root, and no link leads out of its namespaces. It first
+sends [paths of the nodes' namespaces, error message or ""]. After that, each request lists the
+pairs of hosts to block from now on, as [[source, destination], …]. The response is [number of
 packets that were forwarded so far].
 """
 
@@ -32,7 +32,8 @@ LIMITS = (
     ("user.max_user_namespaces", "0", "1000"),
     ("user.max_net_namespaces", "0", "1000"),
 )
-"""Settings of the kernel, each with the value that forbids namespaces and one that allows them."""
+"""Sysctl settings that can forbid namespaces: (name, value that forbids them, value that allows
+them)."""
 
 
 class NamespacesForbidden(Exception):
@@ -45,7 +46,7 @@ class Network(Closeable):
     def __init__(self, keeper: Keeper, count: int, log: Log) -> None:
         self.hosts = [f"10.99.{number}.2" for number in range(1, count + 1)]
         self.forwarded_packets = 0
-        """The number of packets between nodes, until the last `cut_off`."""
+        """Number of packets that had passed between the nodes at the last call of `cut_off`."""
         self._router = Helper(keeper, "network", self.hosts, {}, log)
         self.namespaces: list[str]
         self.namespaces, problem = self._router.receive()
@@ -64,7 +65,8 @@ class Network(Closeable):
 
 
 def enter_namespace(path: str) -> None:
-    """Move this process, which must have one thread, to a path of `Network.namespaces`."""
+    """Move this process into the network namespace of a node, given by a path from
+    `Network.namespaces`. The process must have only one thread."""
     user = f"{path.partition('/fd/')[0]}/ns/user"
     with open(path, "rb") as network, open(user, "rb") as owner:
         if not os.path.samefile(user, "/proc/self/ns/user"):
@@ -101,7 +103,8 @@ def _build(hosts: Sequence[str]) -> list[int]:
         call_libc("setns", router, NEW_NETWORK)
         netlink.bring_up(port)
         netlink.add_address(port, gateway, PREFIX_BITS)
-    netlink.block(hosts[0], hosts[0])  # it has no effect, but fails in a kernel without rules
+    # This rule has no effect. Adding it fails early if the kernel has no routing rules.
+    netlink.block(hosts[0], hosts[0])
     return namespaces
 
 

@@ -1,4 +1,5 @@
-"""Sentences about nodes that have ended or do not answer, with advice for their kind of cluster."""
+"""Error messages for a node that has exited or does not answer. Their advice depends on whether the
+test was given a command or a cluster file."""
 
 from __future__ import annotations
 
@@ -18,7 +19,8 @@ class NodeFailed(Exception):
 
 
 def of_exit(cluster: Cluster, node: str, when: str, *, is_restart: bool) -> Exception:
-    """Return NodeFailed or NoVerdict for a node that has ended."""
+    """Return the error for a node that has exited: NodeFailed, or NoVerdict if another process has
+    taken its port."""
     if isinstance(cluster, RedisServer) and cluster.is_port_in_use():
         return NoVerdict(f"a process that engine did not start listens at port {cluster.port}")
     code = cluster.servers[node].exit_code or 0
@@ -30,7 +32,8 @@ def of_exit(cluster: Cluster, node: str, when: str, *, is_restart: bool) -> Exce
 
 
 def of_silence(cluster: Cluster, error: NoReply, when: str, seconds: float) -> NoVerdict:
-    """Return the reason for a node through which no request has succeeded."""
+    """Return the NoVerdict error for a node through which no request has succeeded, with advice on
+    the likely cause."""
     advice = "if it is only slow, raise --patience"
     if error.last_error:
         advice = f"the last error was {error.last_error}"

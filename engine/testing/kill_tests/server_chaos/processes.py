@@ -1,4 +1,4 @@
-"""The descendants of a process: signals to them, and the port at which they listen (Linux)."""
+"""Finds and signals the descendants of a process, and looks up where they listen (Linux only)."""
 
 from __future__ import annotations
 
@@ -51,7 +51,8 @@ def _bound_sockets(protocol: str, state: str) -> Iterator[tuple[str, str, int]]:
 
 
 def listeners(port: int) -> dict[str, str]:
-    """Return the host of each socket that listens at a port, by its name in /proc/PID/fd."""
+    """Return the address of each TCP socket that listens on a port. The keys are the sockets' names
+    as /proc/PID/fd shows them, such as "socket:[123]"."""
     return {name: host for name, host, at in _bound_sockets("tcp", TCP_LISTEN) if at == port}
 
 
@@ -62,12 +63,14 @@ def wildcard_ports() -> set[int]:
 
 
 def own_hosts(parent: psutil.Process, port: int) -> set[str]:
-    """Return the hosts at which descendants listen, or none if another process has the port too."""
+    """Return the addresses at which the descendants of `parent` listen on a port. Return an empty
+    set if any other process listens on that port too."""
     own = set()
     for process in descendants(parent):
         for path in glob(f"/proc/{process.pid}/fd/*"):
             with suppress(OSError):
                 own.add(os.readlink(path))
     has_socket = any(name.startswith("socket:") for name in own)
-    sockets = listeners(port) if has_socket else {}  # the kernel takes milliseconds for its table
+    # Reading the kernel's table of sockets takes milliseconds, so skip it if possible.
+    sockets = listeners(port) if has_socket else {}
     return set(sockets.values()) if own.issuperset(sockets) else set()

@@ -15,7 +15,8 @@ from engine.verify.history import Operation
 
 LINE_BYTES_MAX = 1 << 16
 RESET_AT_CLOSE = struct.pack("ii", 1, 0)
-"""SO_LINGER that leaves no TIME_WAIT, in which a server without SO_REUSEADDR cannot restart."""
+"""Value of SO_LINGER that makes `close` reset the connection. This avoids the TIME_WAIT state,
+which would keep a server without SO_REUSEADDR from restarting."""
 
 
 def parse_reply(request: Operation, data: bytes, now: int) -> Operation | None:
@@ -42,8 +43,11 @@ def parse_reply(request: Operation, data: bytes, now: int) -> Operation | None:
 
 
 class RedisConnection:
-    """A `Connection` to an address. `is_listening` returns whether the server, and no other
-    process, listens there; it is called before the first request."""
+    """Non-blocking connection that sends GET and SET in Redis' protocol.
+
+    Before the first request it calls `is_listening`, which must confirm that the server under test,
+    and no other process, listens at the address.
+    """
 
     def __init__(self, address: tuple[str, int], is_listening: Callable[[], object]) -> None:
         self.socket = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET)

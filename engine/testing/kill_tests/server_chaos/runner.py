@@ -38,7 +38,8 @@ from engine.verify.linearizable import NOT_LINEARIZABLE, UNDECIDED, KeyResult, L
 from engine.verify.models import Register
 
 AIM_WRITES_MAX = 300
-"""Number of writes after which a kill no longer waits for its file operation."""
+"""Number of writes for which a crash waits for its targeted file operation. After that, the server
+is killed anyway."""
 FIRST_WRITES = LAST_WRITES = 6
 PROBES_PER_TIMEOUT = 15
 
@@ -54,7 +55,8 @@ class ServerSettings(Record):
 
 
 class ServerRun:
-    """A run against nodes that are not started yet: call `run` once."""
+    """One kill test of a server or cluster. `run` starts the nodes and sets `verdict`; call it
+    once."""
 
     def __init__(
         self,
@@ -72,10 +74,10 @@ class ServerRun:
         self._load = Load(cluster, self.workload, settings.timeout, stop_event)
         self.faults: list[FaultEvent] = []
         self.outages: list[int] = []
-        """The numbers of the faults during which the other nodes have written nothing."""
+        """Numbers of the faults during which the unaffected nodes acknowledged no write."""
         self._has_failed_over = False
         self.left_out = ""
-        """The reason why partitions were not tested, if they should have been."""
+        """Reason why partitions were requested but could not be tested; otherwise empty."""
         self.verdict, self.reason = "ok", ""
         self.results: list[KeyResult] = []
         """The checker's results for the keys that are not linearizable."""
@@ -85,7 +87,8 @@ class ServerRun:
         """True if requests have stopped succeeding after a fault, which may well be a bug."""
 
     def run(self) -> None:
-        """Set the verdict. Raises UsageError if the nodes do not work even without faults."""
+        """Run the test, and set `verdict` and `reason`. Raises UsageError if the nodes do not work
+        even without faults."""
         try:
             self._inject_all()
         except (NodeExited, NoReply, InvalidReply, NoVerdict) as error:
@@ -147,13 +150,15 @@ class ServerRun:
             with self._load.clients() as clients:
                 self._load.write(clients, FIRST_WRITES)
             self._require_a_value()
-            # Many systems do not sync their first files, which reach a disk long before any fault.
+            # Many systems do not sync the files that they create at their first start. In real use
+            # these reach the disk long before any fault, so treat them as synced.
             for server in self._servers.values():
                 server.sync_all()
         self._check()
 
     def _require_a_value(self) -> None:
-        """Raise UsageError if no node returns any written value, which is a fault of the client."""
+        """Read back keys that were just written, and raise UsageError if no node returns any value.
+        That points to a mistake in the user's client."""
         keys, reads = self.workload.keys_to_read_back(), list[Operation]()
         for node in self._nodes:
             self._load.read(keys, [node], reads.append)
@@ -215,8 +220,12 @@ class ServerRun:
             self._load.write(clients, fault.writes)
 
     def _rotate(self, fault: ServerFault) -> None:
-        """Move a partition as soon as the majority has written, so that the nodes have no time to
-        catch up. Then read the new keys without each minority, which shows if the nodes differ."""
+        """Cut off one minority after another, moving on as soon as the majority has acknowledged a
+        write.
+
+        The nodes then have no time to catch up. Afterwards the new keys are read with each minority
+        cut off in turn, which reveals nodes that differ.
+        """
         with self._load.clients() as clients:
             self._load.write(clients, fault.writes)
             has_written = all(self._move_partition(one, clients) for one in fault.victims)
@@ -259,7 +268,8 @@ class ServerRun:
     def _add_crash(
         self, kind: str, victims: tuple[str, ...], detail: str, requests: int, rng: Random
     ) -> None:
-        """Let killed nodes lose power if the kind has that, and record the fault."""
+        """Record the crash of nodes that were just killed. If it is a power loss or a torn write,
+        first discard their unsynced data."""
         changed: list[str] = []
         if kind in DISK_KINDS:
             for node in victims:
@@ -271,8 +281,12 @@ class ServerRun:
         self._hold(partial(self._load.write_through, clients, self._others(victims), count))
 
     def _hold(self, write_within: Callable[[float], bool]) -> bool:
-        """Keep the last fault until the other nodes have written; return whether they have. So a
-        run needs to know neither the leader nor its timeouts."""
+        """Keep the current fault active until the unaffected nodes acknowledge writes, and return
+        whether they did in time.
+
+        Waiting for writes means that the test needs to know neither the leader nor the election
+        timeout.
+        """
         sent = self._load.sent
         try:
             has_written = write_within(self.settings.fault_seconds)
@@ -337,7 +351,8 @@ class ServerRun:
         self._find_violations()
         if not self.results:
             return
-        if len(self._nodes) > 1:  # if some node still has a write, it was not lost
+        # Read the keys through every node, to tell a lost write from a stale read.
+        if len(self._nodes) > 1:
             keys = [result.key for result in self.results]
             with suppress(NodeExited, NoReply, NoVerdict):
                 for node in self._nodes:
@@ -358,7 +373,8 @@ class ServerRun:
         self.verdict, self.reason = "failed", f"{first.kind}: {first.what}"
 
     def _require_effect(self) -> None:
-        """Raise NoVerdict if the faults cannot have shown a bug."""
+        """Raise NoVerdict if the run could not have revealed a bug, for example because no fault
+        hit a request."""
         network, faults = self._cluster.network, self.faults
         if network and PARTITION in self.settings.kinds and not network.forwarded_packets:
             self.left_out = "no packet passed between the nodes: let them talk through node.host"
@@ -380,12 +396,13 @@ class ServerRun:
             self._require_data_in_folders()
 
     def _require_data_in_folders(self) -> None:
-        """Raise NoVerdict if keys survive the loss of the folders: no power loss reached them."""
+        """Restart the nodes with emptied folders, and raise NoVerdict if they still return values.
+        Their data is then stored elsewhere, where the power losses did not reach it."""
         for server in self._servers.values():
             server.lose_disk()
             server.start("with an empty folder, in which it must find no key")
         reads: list[Operation] = []
-        with suppress(NodeExited):  # it misses its files
+        with suppress(NodeExited):  # a node may refuse to start without its files
             self._load.read(self.workload.keys_to_read_back(), self._nodes, reads.append)
         if any(read.result is not None for read in reads):
             raise problems.of_data_elsewhere(self._cluster)

@@ -1,4 +1,5 @@
-"""The processes of one node under test, which a launcher starts, records and restarts."""
+"""Controls one node under test through its launcher, the parent process that starts, traces and
+restarts it."""
 
 from __future__ import annotations
 
@@ -21,9 +22,12 @@ from engine.testing.kill_tests.server_chaos.processes import signal_descendants
 
 
 class UserServer(Closeable):
-    """The server of a command, which is not started yet. Its files are recorded in `folder` unless
-    that is "". It runs in a `namespace` of the network unless that is "". Methods raise NoVerdict,
-    or EngineError if the launcher has died."""
+    """One server under test, which `start` runs from `command`.
+
+    Its file operations in `folder` are recorded, unless `folder` is "". It runs in the network
+    `namespace`, unless that is "". Methods raise NoVerdict, or EngineError if the server's parent
+    process (the launcher) has died.
+    """
 
     def __init__(
         self,
@@ -37,9 +41,10 @@ class UserServer(Closeable):
         self.log = log
         self.exit_code: int | None = None
         self.killed_at = ""
-        """The file operation at which an aimed kill has ended the server."""
+        """Description of the file operation at which the server was killed because of `aim`;
+        otherwise empty."""
         self.is_down = True
-        """True before the first start, and from `kill` until the next."""
+        """True before the first `start`, and between a `kill` and the next `start`."""
         self._launcher = Helper(keeper, "launcher", [folder, namespace, *command], variables, log)
         self.parent = psutil.Process(self._launcher.pid)
 
@@ -47,17 +52,20 @@ class UserServer(Closeable):
         self._launcher.close()
 
     def start(self, occasion: str, moment: str = "", skipped: int = 0) -> None:
-        """Start the server, with a kill aimed as by `aim`, and note the occasion in the log."""
+        """Start the server, and write the `occasion` to its log. `moment` and `skipped` schedule a
+        kill, as for `aim`."""
         self.log.begin_section(f"start {occasion}")
         self.exit_code, self.killed_at, self.is_down = None, "", False
         self._send("start", moment, skipped)
 
     def aim(self, moment: str, skipped: int) -> None:
-        """Have the server killed at a file operation that fits the moment, after `skipped` ones."""
+        """Schedule a kill of the server at a file operation that matches `moment`, such as "sync".
+        The first `skipped` matching operations are let through."""
         self._send("aim", moment, skipped)
 
     def sync_all(self) -> None:
-        """Let all that the running server has written so far survive a power loss."""
+        """Treat everything that the running server has written so far as synced, so that it
+        survives a power loss."""
         self._send("sync_all")
 
     def has_ended(self, seconds: float = 0.0) -> bool:

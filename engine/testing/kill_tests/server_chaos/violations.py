@@ -45,7 +45,11 @@ RESENDING = (
 
 
 class WrongKey(Record):
-    """A violation, the numbers of the faults that may have caused it, and its events in order."""
+    """Explanation of a key whose history is not linearizable.
+
+    `faults` has the numbers of the faults that may have caused it, and `story` the relevant events
+    in order.
+    """
 
     key: str
     kind: str
@@ -53,13 +57,15 @@ class WrongKey(Record):
     faults: tuple[int, ...] = ()
     story: tuple[str, ...] = ()
     may_be_resent: bool = False
-    """True if a write that is applied twice explains it too."""
+    """True if the violation could also come from a client that sent a write twice."""
     was_acknowledged: bool = True
-    """False if the missed write was only seen by another read."""
+    """False if the write that a read missed was never acknowledged, but had been seen by an earlier
+    read."""
 
 
 def node_of(operation: Operation) -> str:
-    """Return the node of a file's client, such as n1 for n1/2, or "" for the built-in client."""
+    """Return the node through which an operation was sent, such as "n1" for the client "n1/2".
+    Return "" for the built-in Redis client."""
     return operation.client.partition("/")[0] if isinstance(operation.client, str) else ""
 
 
@@ -69,7 +75,8 @@ def explain_all(
     faults: Sequence[FaultEvent],
     started_at: int,
 ) -> list[WrongKey]:
-    """Explain the results, the most telling first. `history` may have later reads than they."""
+    """Return an explanation for each key that is not linearizable, the clearest first. `history`
+    may include reads that were made after `results` were computed."""
     violations = []
     for result in results:
         wrong = _explain(result.key, history[result.key], faults, started_at)
@@ -106,7 +113,8 @@ def _explain(
         writes = (one for one in operations if one.kind != READ and value_after(one) == value)
         if not (write := next(writes, None)):
             return None
-        # A reply may be received after the kill, so the call counts.
+        # Count faults from the call on, because a reply that was sent before a kill may be received
+        # after it.
         between = _faults_between(faults, proofs[-1].called, read)
         was = f"acknowledged{_through(write)}"
         if not write.completed:
@@ -124,7 +132,8 @@ def _explain(
 
 
 def likely_cause(first: WrongKey | None, faults: Sequence[FaultEvent], nodes: int) -> str | None:
-    """Return the likely cause of a violation, or without one that of a node's end."""
+    """Return a sentence on the likely bug behind the violation `first`, or None if there is no good
+    guess. If `first` is None, the guess is about a node that exited."""
     before = [faults[number - 1] for number in first.faults] if first else faults[-1:]
     kinds = {fault.kind for fault in before if fault.changed_files} or {KILL}
     if first and first.kind == WRONG_ORDER and " cas " in first.what:
@@ -143,7 +152,8 @@ def likely_cause(first: WrongKey | None, faults: Sequence[FaultEvent], nodes: in
 def _kind(
     operations: Sequence[Operation], value: object, read: Operation, between: Sequence[FaultEvent]
 ) -> str:
-    """Return whether a value that a read has missed was gone, or only hidden from that read."""
+    """Classify a read that missed a written value: as a lost write if the value was gone, as a
+    stale read if only that read missed it, or as either."""
     if not between:
         return STALE_READ
     if not node_of(read):
@@ -155,8 +165,12 @@ def _kind(
 
 
 def _faults_between(faults: Sequence[FaultEvent], start: int, read: Operation) -> list[FaultEvent]:
-    """Return the faults since a time that may have changed a read. A lone server is the same after
-    a pause. A cluster may have another leader, and may still recover from the fault before."""
+    """Return the faults since the time `start` that may have affected the result of a read.
+
+    For the built-in client's single server only crashes count, since a pause changes nothing. In a
+    cluster every fault may change the leader. If none overlaps that time, the last earlier one is
+    returned, because the cluster may still be recovering from it.
+    """
     if not node_of(read):
         return [one for one in faults if one.kind in CRASH_KINDS and start < one.at < read.called]
     earlier = [one for one in faults if one.at < _end(read)]
@@ -214,7 +228,11 @@ def _numbers(faults: Sequence[FaultEvent]) -> tuple[int, ...]:
 
 
 def _proofs_of_newer_value(operations: Sequence[Operation], read: Operation) -> list[Operation]:
-    """Return the operations with another value between the write of a read's value and the read."""
+    """Return the operations that prove a read to be outdated.
+
+    They wrote or saw a different value, began after the value that the read returned was written,
+    and ended before the read began.
+    """
     written_by = -inf
     if read.result is not None:
         written_by = min(_end(one) for one in operations if value_after(one) == read.result)

@@ -1,4 +1,5 @@
-"""The requests of a run, and their history in the model `register`. No I/O.
+"""Generates the requests of a server test, and records their history for the `register` model. No
+I/O.
 
 Clients compete for a few hot keys, which shows races, and write many others once or rarely, which
 shows losses. Hot keys change over time, so that no key has a long history. A value is a unique
@@ -16,22 +17,26 @@ from engine.verify.history import Operation
 READ, WRITE, CAS = "read", "write", "cas"
 HOT_KEYS, WRITES_PER_HOT_KEY = 3, 20
 PADDING_BYTES = (0, 40, 300, 600, 800, 900)
-"""A whole request fits into the 1,024 bytes that a simple server reads at once."""
+"""Possible sizes of the padding in a value. Even with the largest, a request fits into the 1,024
+bytes that a simple server reads at once."""
 OLDER_KEYS_READ, RECENT_KEYS = 50, 4
 CAS_SHARE = 0.25
 UNKNOWN_WRITES_MAX = 6
-"""A key with that many writes of unknown outcome gets no more, since each doubles its check."""
+"""Number of writes with an unknown outcome after which a key is not used for new requests. Each
+such write doubles the cost of checking the key."""
 
 
 def value_of(label: str) -> bytes:
-    """Return the value that is stored for a label."""
+    """Return the value that is written for a label such as "v7": the label, followed by padding
+    that is derived from it."""
     digest = shake_128(label.encode())
     size = PADDING_BYTES[digest.digest(1)[0] % len(PADDING_BYTES)]
     return f"{label}-{digest.hexdigest(size // 2)}".encode()
 
 
 def label_of(value: bytes) -> str:
-    """Return the label of a value that is intact, and else a text that equals no label."""
+    """Return the label, such as "v7", at the start of a value that was read. If the value is
+    damaged, return a description that matches no label."""
     label = value.partition(b"-")[0].decode(errors="replace")
     if value == value_of(label):
         return label
@@ -39,14 +44,14 @@ def label_of(value: bytes) -> str:
 
 
 def value_after(operation: Operation) -> object:
-    """Return the label that a key has after an operation that has succeeded."""
+    """Return the label of the value that a key holds after a successful operation."""
     if operation.kind == READ:
         return operation.result
     return operation.argument[1] if operation.kind == CAS else operation.argument
 
 
 class ServerWorkload:
-    """Source of requests for keys that begin with `prefix`, and record of their outcomes."""
+    """Generates random requests for keys that begin with `prefix`, and records their outcomes."""
 
     def __init__(self, seed: int, prefix: str, *, has_cas: bool = False) -> None:
         self._rng, self._prefix, self._has_cas = Random(seed), prefix, has_cas
