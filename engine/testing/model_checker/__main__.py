@@ -52,12 +52,13 @@ BOUNDS: dict[str, Bounds] = {
         ),
     ),
 }
-"""Search bounds by name: no single bounds that can be searched completely reach everything."""
+"""Named sets of search bounds. There are several because no single set is both small enough to
+search completely and able to reach every behaviour."""
 
 
 def check_bounds(name: str, mutant: str, states: int) -> SearchResult:
-    """Search within these bounds, with a mutant of `engine.testing.simulations.raft.mutants` or
-    without one ("").
+    """Visit up to `states` states within the bounds called `name`. `mutant` names a known bug of
+    `engine.testing.simulations.raft.mutants` to patch in, or is "".
 
     With a mutant, the core's own `check` is off, since a real mistake might be in it too. The
     assertions inside the core's operations remain.

@@ -65,7 +65,7 @@ STATE_FIELDS = {
     Progress: "state match next commit_sent paused in_flight",
     ReadIndexQueue: "",
 }
-"""Fields of the core that a `NodeState` represents."""
+"""Attributes of each class of the Raft core whose values a `NodeState` captures."""
 IGNORED_FIELDS = {
     Raft: "config node_id rng now membership missing_until disk_full leader_seen_at"
     " heartbeat quiet_until entries_fit"
@@ -82,7 +82,8 @@ IGNORED_FIELDS = {
     " deferred_until quiet_until",
     ReadIndexQueue: "round _leader _waiting _unconfirmed _index has_pending ask_all_at",
 }
-"""Fields that are constant, only measure time, or are empty between steps."""
+"""Attributes of the Raft core that a `NodeState` leaves out, because they are constant, only
+measure time, or are empty between steps."""
 
 
 class DurableState(Record):
@@ -182,13 +183,14 @@ class StepOptions(Record):
     check: bool = True
     """True to run the core's own `check` as well."""
     check_promises: bool = True
-    """True to check that messages promise only durable state. Otherwise only the consequences
-    are checked."""
+    """True to check that each sent message mentions only terms, votes and entries that are on the
+    sender's disk. If False, such a bug is found only when it breaks another invariant."""
 
 
 def unknown_fields(part: object) -> set[str]:
-    """Return the fields of the core that this module does not know: two states might be confused
-    because of them."""
+    """Return the attributes in which an object of the Raft core differs from `STATE_FIELDS` and
+    `IGNORED_FIELDS`. An unlisted attribute could make the search treat two different states as
+    equal."""
     kind = type(part)
     names = set(kind.__slots__) if hasattr(kind, "__slots__") else set(vars(part))
     return names ^ {*STATE_FIELDS[kind].split(), *IGNORED_FIELDS[kind].split()}
@@ -209,7 +211,7 @@ def start_core(node_id: int, disk: DurableState, options: StepOptions) -> Raft:
 
 
 def restore_core(node: NodeState, options: StepOptions) -> Raft:
-    """Create a core in the middle of its run."""
+    """Create a Raft core that is in the state `node`."""
     raft = start_core(node.node_id, node.disk_after_crash(len(node.pending)), options)
     raft.term, raft.vote, raft._started = node.term, node.vote, True
     raft.commit_index = raft.applied_index = node.commit_index
@@ -309,7 +311,8 @@ def can_campaign(node: NodeState) -> bool:
 
 
 def run_event(before: NodeState, kind: str, value: Any, options: StepOptions) -> StepResult:
-    """Let an event happen to a node."""
+    """Run one event, such as a timeout or the arrival of a message, on a node. Return its new state
+    and the messages that it sent."""
     if kind == CRASH:
         disk = before.disk_after_crash(value)
         return StepResult(started_node(before.node_id, disk, options), (), "")

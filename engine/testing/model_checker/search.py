@@ -56,28 +56,31 @@ _EVENTS: list[tuple[str, Any]] = [
     *((SEND_HEARTBEAT, name) for name in MEMBERS),
     *((CRASH, groups) for groups in range(16)),
 ]
-"""Events without a message; the number of an event with a message follows them."""
+"""Events other than the arrival of a message, indexed by event number. Arrivals are numbered from
+`FIRST_MESSAGE` on."""
 _TIMER, _SYNC, _PROPOSE, _HEARTBEAT, _CRASH = 0, 1, 2, 4, 7
 FIRST_MESSAGE = len(_EVENTS)
 MESSAGE_LOSS = -1
 
 ELECTION, COMMAND, POWER_LOSS, HEARTBEAT, DUPLICATE = 1, 8, 64, 512, 4096
-"""Cost of each event; a budget is one number, with an octal digit for each kind."""
+"""Amount that each limited kind of event subtracts from the search's budget. The budget is one
+integer, with an octal digit for the remaining number of each kind."""
 
 
 class Bounds(Record):
-    """Limits of the search. All other events are unlimited."""
+    """Limits on how often each kind of event may happen along one path of the search. Other kinds
+    are unlimited."""
 
     elections: int = 2
-    """Number of election timeouts."""
+    """Maximum number of election timeouts."""
     commands: int = 2
     power_losses: int = 1
     heartbeats: int = 1
-    """Number of heartbeats that leaders send."""
+    """Maximum number of heartbeats that leaders send."""
     duplicates: int = 0
-    """Number of messages that arrive twice."""
+    """Maximum number of messages that arrive twice."""
     in_flight: int = 6
-    """Number of messages that the network holds."""
+    """Maximum number of messages that the network holds at a time."""
     losses: bool = False
     """True if any message may be lost at any time. Otherwise a full network loses the last
     message."""
@@ -115,9 +118,12 @@ class SearchResult(Record):
 
 
 class Transition(Record):
-    """Transition to another state: the event of the node at `position`, or the loss of the message
-    there if the event is `MESSAGE_LOSS`. `renaming` is the index in `RENAMINGS` that is applied
-    after it."""
+    """One step of the search, which leads to `state`.
+
+    `event` happens to the node at `position`. If it is `MESSAGE_LOSS`, the message at `position` is
+    lost instead. `renaming` is the index in `RENAMINGS` of the permutation of node names that
+    normalised the new state.
+    """
 
     state: bytes
     position: int
@@ -297,9 +303,12 @@ class ModelChecker:
     # --- stale messages --------------------------------------------------------------------------
 
     def _is_ineffective(self, message: int, nodes: list[int]) -> bool:
-        """Return whether a message has no effect whenever it arrives, even after a power loss: a
-        reply to a request that its receiver has durably abandoned. The core must ignore it now,
-        too."""
+        """Return whether a message can be dropped from the state because it will never have an
+        effect, even after a power loss.
+
+        That holds for a reply to a request that its receiver has durably abandoned. As a safeguard,
+        the core is run to confirm that it ignores the message now.
+        """
         request = self.table.messages[message][0]
         number = nodes[request.to - 1]
         key = number << 32 | FIRST_MESSAGE + message
@@ -384,8 +393,8 @@ def is_stale(message: Message, receiver: NodeState) -> bool:
 def check_history(
     history: CommitHistory, previous: NodeState, after: NodeState, nodes: list[NodeState]
 ) -> tuple[CommitHistory, str]:
-    """Return the commit history after a step from `before` to `after`, and the violated invariant
-    or ""."""
+    """Update the commit history after a node has stepped from `previous` to `after`, and check
+    Raft's safety invariants. Return the new history, and the violated invariant or ""."""
     led, committed = history
     log = after.entries()
     term = after.led_term()

@@ -1,4 +1,4 @@
-"""Numbers for states, and symmetry reduction: states that differ only in node names count as one.
+"""Compact encoding of cluster states, in which states that differ only in node names count as one.
 
 Nodes, messages and histories are numbered in the order in which they are found, so a state is a
 short array of numbers: three nodes, the commit history, the remaining budget, and the messages in
@@ -35,7 +35,8 @@ def _order_pattern(first: int, second: int, third: int) -> int:
 
 
 def _sorting_renamings() -> dict[int, list[int]]:
-    """Return, for each order pattern, the renamings that sort the numbers."""
+    """Return, for each result of `_order_pattern`, the indexes of the renamings that put the three
+    nodes into ascending order."""
     by_pattern: dict[int, list[int]] = {}
     for numbers in product(range(3), repeat=3):
         order = sorted(numbers)
@@ -52,7 +53,8 @@ SORTING_RENAMINGS = _sorting_renamings()
 
 
 class CommitHistory(Record):
-    """Leaders and committed entries of a state's past."""
+    """The terms that have had a leader and the entries that were committed on the way to a
+    state."""
 
     led_terms: tuple[int, ...]
     """Terms that had a leader, in order."""
@@ -66,7 +68,8 @@ def _rename_messages(messages: tuple[Message, ...]) -> list[tuple[Message, ...]]
 
 
 class StateTable:
-    """Table that assigns a number to each value; `nodes[n]` is the value of number n."""
+    """Assigns consecutive numbers to node states, messages and commit histories. For example,
+    `nodes[n]` is the node state with number n."""
 
     def __init__(self) -> None:
         self.nodes: list[NodeState] = []
@@ -79,7 +82,8 @@ class StateTable:
         """Number of each node state under each of `RENAMINGS`."""
         self._message_images: list[tuple[int, ...]] = []
         self._symmetry_class: list[int] = []
-        """Least of those numbers: equal for node states that differ only in names."""
+        """For each node state, the smallest number among all its renamings. It is equal for states
+        that differ only in node names."""
 
     def node(self, node: NodeState) -> int:
         number = self._node_numbers.get(node)

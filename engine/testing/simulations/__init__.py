@@ -5,7 +5,8 @@ checks invariants while it runs, and ends with a liveness check once all faults 
 `SIMULATION` is a `SimulationRunner`: `engine sim NAME` calls its `main`.
 
 * `locks`, `views`: one module each, with the cluster, the checks and the mutants.
-* `pb`: the primary/backup store with its clients and the view service.
+* `primary_backup` (`engine sim pb`): the primary/backup store with its clients and the view
+  service.
 * `mapreduce`: the coordinator with simulated workers and files.
 * `raft`: Raft nodes with simulated disks, membership changes and clock drift.
 * `kv`: the replicated key/value store; extends the cluster of `raft` by clients and watchers.

@@ -1,4 +1,4 @@
-"""Simulation of the lock service with its mutants.
+"""Simulation of the lock service (the `lockservice` lab in MIT's 6.824), with its mutants.
 
 Within the fault model (one of the two servers dies, at any point; messages are late, lost,
 duplicated and reordered; connections break; processes are paused for less than any timeout) every
@@ -210,7 +210,7 @@ def retry_with_new_sequence_number(original: Any, self: OperationCall, now: Nano
 
 @MUTANTS.patch(LockServer, "_on_loop_stalled")
 def paused_primary_serves_alone(*_: object) -> None:
-    """Treat the backup as silent for long after the primary itself was paused."""
+    """Let a primary that was paused blame the silence on its backup, and go on serving alone."""
 
 
 @MUTANTS.patch(LockServer, "_apply_forwarded")

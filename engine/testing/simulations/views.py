@@ -1,4 +1,5 @@
-"""Simulation of the view service among servers that start, stop and fail.
+"""Simulation of the view service (the `viewservice` lab in MIT's 6.824) among servers that fail and
+restart.
 
 The servers here hold no data, but track whether they would have it: a primary with the data copies
 it to its backup after a while, if both are running and in the view by then. Every change of view is

@@ -40,8 +40,8 @@ RECONNECT_DELAY: Nanos = 20 * MILLISECOND
 FAULT_FREE_SHARE = 0.1
 """Share of seeds without any fault."""
 FAULT_PROBABILITY = 0.45
-"""Probability that a seed with faults has a given kind, if there are few kinds. With many kinds a
-lower value is needed, or nothing would make progress."""
+"""Default probability that a given kind of fault is enabled in a seed with faults. A simulation
+with many kinds needs a lower value, or it would make no progress."""
 
 
 class Process(Server):
@@ -160,8 +160,8 @@ class Cluster:
     """Cluster of simulated processes. The simulation of each service subclasses it.
 
     `blocked_links` holds (source, destination) names: messages from source to destination are lost,
-    and source cannot connect to destination. Several clusters can share one network: all but one
-    have that one as their `host`.
+    and source cannot connect to destination. A cluster that is given a `host` shares the host's
+    network, clock and counters.
     """
 
     def __init__(
@@ -181,8 +181,8 @@ class Cluster:
             self.clocks: dict[str, SimulatedClock] = {}
             """Clocks, by process name, that differ from virtual time."""
             self.counters: Counter[str] = Counter()
-            """Number of times that each kind of event happened; tests check that faults do
-            occur."""
+            """Number of times that each kind of event happened. Tests use it to check that faults
+            really occur."""
             self._connections: dict[tuple[int, str], _Connection] = {}
             self._dialing: set[tuple[int, str]] = set()
         else:
@@ -356,7 +356,8 @@ class PlannedCluster(Cluster):
     2012). A tenth of the seeds has no faults: their runs must be uneventful.
 
     With `unsupported_fault`, a fault that the service is not designed to survive, all other faults
-    are off and `fixed_shape` replaces the drawn values. A cluster with a host has its plan.
+    are off and `fixed_shape` replaces the drawn values. A cluster with a `host` copies the host's
+    plan.
     """
 
     fault_probability = FAULT_PROBABILITY
@@ -389,7 +390,8 @@ class PlannedCluster(Cluster):
         self.network.faults = pipe_faults(self.plan)
 
     def schedule_faults(self, faults: Mapping[str, Callable[[], None]], *periods: Nanos) -> None:
-        """Schedule each fault as often as planned, each time within one of these periods."""
+        """Schedule each fault as many times as the plan says. Each occurs at a random time within a
+        duration that is chosen from `periods`."""
         for name, inject in faults.items():
             for _ in range(self.plan[name]):
                 self.queue.schedule_within(self.queue.rng.choice(periods), inject)

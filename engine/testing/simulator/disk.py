@@ -25,7 +25,8 @@ from engine.testing.simulator.event_queue import Crashed
 from engine.testing.simulator.inode import Inode, split_by_sector, survival_odds
 
 PartialWrite = tuple[bytes, OSError | None]
-"""(the data to write, the error to raise after writing it)"""
+"""Outcome of a write that may fail part-way: the data to write, and the error to raise afterwards,
+if any."""
 
 
 class _NameChange(Record):
@@ -38,8 +39,8 @@ class _NameChange(Record):
 
 
 class PendingSyncs(Record):
-    """Started syncs: for each the file, or None for the directory, and the last change it
-    covers."""
+    """Syncs that have started but not finished. Each is a file (None for the directory), and the
+    number of the last change that it covers."""
 
     incarnation: int
     syncs: tuple[tuple[Inode | None, int], ...]
@@ -114,7 +115,8 @@ class SimulatedDisk:
         self.last_change = 0
         """Number of the last write or change of names."""
         self.armed = False
-        """True if a hook or a fault is set. Without one, callers skip `inject_faults`."""
+        """True if a failure or a crash is scheduled, or a crash has happened. While it is False,
+        callers can skip `inject_faults`."""
         self._rng = rng
         self._crash_countdown = 0
         self._failures: dict[str, int] = {}
@@ -228,7 +230,8 @@ class SimulatedDisk:
     # --- armed faults ----------------------------------------------------------------------------
 
     def fail(self, operation: str, nth: int = 1) -> None:
-        """Let the nth next read, write, sync, create, open, rename or remove fail with EIO."""
+        """Make an operation fail with EIO at its `nth` call from now. It is one of read, write,
+        sync, create, open, rename and remove."""
         self._failures[operation] = nth
         self._update_armed()
 
@@ -271,7 +274,8 @@ class SimulatedDisk:
             self._failures[operation] = left - 1
 
     def inject_write_fault(self, name: str, offset: int, data: bytes) -> PartialWrite:
-        """Return the part of a write that happens before its armed fault, if there is one."""
+        """Apply a scheduled write failure, if one is due. Return the part of the data that is still
+        written, and the error or None."""
         try:
             self.inject_faults("write", name)
         except OSError as error:

@@ -39,8 +39,8 @@ class Inode:
         del self.pending[:done]
 
     def drop_dirty_pages(self) -> None:
-        """Mark pages clean without writing them: the effect of a failed sync that alone covered
-        them."""
+        """Apply a failed sync: the writes that no earlier sync covers stay readable, but will never
+        become durable."""
         dropped = [write for write in self.pending if write[0] > self.sync_requested]
         self.pending = [write for write in self.pending if write[0] <= self.sync_requested]
         self.dropped += [(offset, offset + len(data)) for _, offset, data in dropped]
@@ -100,7 +100,8 @@ def survival_odds(rng: Random, count: int) -> list[float]:
 
 
 def _tear(rng: Random, offset: int, data: bytes, content: bytearray) -> None:
-    """Write some sectors of a write, only the first few, or zeros from some sector on."""
+    """Apply a write to `content` only in part: random sectors of it, or its first sectors, or its
+    first sectors followed by zeros."""
     sectors = split_by_sector(offset, len(data))
     kind, first = rng.randrange(3), rng.randrange(len(sectors))
     for position, (start, end) in enumerate(sectors):

@@ -26,15 +26,15 @@ class MessageFaults(Record):
     request_loss: float = 0.0
     reply_loss: float = 0.0
     request_duplicate: float = 0.0
-    """Rate among the requests that are not lost."""
+    """Probability that a request that is not lost is delivered twice."""
     reply_duplicate: float = 0.0
     request_delay: DelayRange = (0, 0)
     reply_delay: DelayRange = (0, 0)
     hold_probability: float = 0.0
     """Probability that a reply (each copy) is held long enough for many others to overtake it."""
     hold: DelayRange = (0, 0)
-    """(least, spread): least + uniform(0, uniform(0, spread)), so most holds are short and a few
-    are long."""
+    """Parameters (least, spread) of a held reply's extra delay, which is least + uniform(0,
+    uniform(0, spread)). So most of these delays are short, and a few are long."""
 
     def request_delays(self, rng: Random) -> Delays:
         """Draw the delays of the next request's copies."""
@@ -85,7 +85,8 @@ LABRPC_UNRELIABLE = MessageFaults(
 and 100 of 1000 replies are lost. There the caller is notified of a loss; here it is not."""
 
 LABRPC_REORDERING = LABRPC_UNRELIABLE.with_reordering()
-"""Same as `LABRPC_UNRELIABLE` with long reordering: two of three replies are 0.2 to 2.2 s late."""
+"""The unreliable network of MIT's labrpc with long reordering: in addition to the losses, two of
+three replies are 0.2 to 2.2 s late."""
 
 LABS_2012 = MessageFaults(request_loss=0.1, reply_loss=0.2)
 """Unreliable servers of MIT's labs of 2012: 100 of 1000 requests are dropped unread, and of the

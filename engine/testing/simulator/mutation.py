@@ -33,10 +33,12 @@ class MutantTable(dict[str, tuple[Patch, ...]]):
     def patch(
         self, owner: type, name: str, *mutants: str
     ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-        """Let the decorated function replace the method or property `owner.name`, whose original
-        is its first argument, in these mutants.
+        """Return a decorator that registers a function as a replacement for the method or property
+        `owner.name`.
 
-        Without `mutants`, the function is a mutant of its own and gives it its name.
+        The function receives the original as its first argument. The patch becomes part of each
+        mutant named in `mutants`. Without any, it forms a mutant of its own, which is named after
+        the function.
         """
 
         def add(function: Callable[..., Any]) -> Callable[..., Any]:

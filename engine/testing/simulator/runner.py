@@ -96,7 +96,7 @@ class SimulationRunner:
     ) -> None:
         self.name, self.mutants = name, mutants
         self.old_names = dict(old_names or {})
-        """Earlier names of mutants, with the present ones."""
+        """Maps the earlier name of each renamed mutant to its present name."""
         self.unsupported_faults = dict(unsupported_faults or {})
         """Faults that the service is not designed to survive, each with its visible effect."""
         self._make = make

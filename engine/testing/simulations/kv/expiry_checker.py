@@ -1,8 +1,11 @@
-"""Invariant 11 of the simulated store: a key that was put with a ttl expires exactly once.
+"""Checks in the store's simulation that a key with a TTL expires on time and never returns
+(invariant 11).
 
-* It is not missing before its ttl has passed, nor before an entry has made that durable.
+* The key is not missing before its TTL has passed, nor before an applied log entry has advanced the
+  replicated time to its deadline.
 * It is missing for each read and compare that begins after such an entry.
-* Without faults, it is missing for each one that begins a ttl after the put was acknowledged.
+* Without faults, it is missing for each read and compare that begins more than a TTL after the put
+  was acknowledged.
 """
 
 from __future__ import annotations
@@ -37,20 +40,23 @@ class ExpiryChecker:
         """Puts that are applied, and whose deadline no entry has reached."""
 
     def on_time(self, time: Nanos) -> None:
-        """Note the replicated time of a new entry."""
+        """Mark the keys as expired whose deadline is reached by `time`, the replicated time of a
+        newly applied entry."""
         for put in self._pending:
             if put.deadline <= time:
                 put.expired_at = self._cluster.queue.now
         self._pending = [put for put in self._pending if put.expired_at == NEVER]
 
     def on_written(self, value: bytes, time: Nanos) -> None:
-        """Note that an entry with this replicated time has written a value."""
+        """Compute the deadline of a put with a TTL, once an entry with the replicated time `time`
+        has written its value."""
         if (put := self.puts.get(value)) is not None:
             put.deadline = time + put.ttl
             self._pending.append(put)
 
     def check_missing(self, value: bytes, fastest_clock_rate: tuple[int, int]) -> None:
-        """Check a key that was deleted, or that a read has not found."""
+        """Check that a key with a TTL, which was deleted or which a read did not find, has really
+        expired."""
         put, (shown, passed) = self.puts[value], fastest_clock_rate
         if put.expired_at == NEVER:
             raise InvariantViolation(f"11: {value!r} is missing, and a new leader would have it")
@@ -58,7 +64,8 @@ class ExpiryChecker:
             raise InvariantViolation(f"11: {value!r} has expired before its ttl of {put.ttl} ns")
 
     def check_found(self, client: str, value: bytes, requested_at: Nanos) -> None:
-        """Check a key that a linearizable read or a compare has found."""
+        """Check that a key that a linearizable read or a compare has found had not expired when the
+        request began."""
         if (put := self.puts.get(value)) is None:
             return
         expired_at = put.expired_at

@@ -14,7 +14,8 @@ from engine.testing.simulator.runner import InvariantViolation
 
 KEYS = 12
 PERIOD: Nanos = 200 * MILLISECOND
-"""Interval between deadlines. Many keys share each one, so that their deletion lags behind."""
+"""Interval at which the deadlines of the test's keys fall. Many keys expire at the same moment, so
+their deletion lags behind their expiry."""
 _RANGE = EXPIRING_PREFIX, commands.prefix_end(EXPIRING_PREFIX)
 _MISSING = commands.MOD, commands.EQUAL, 0
 

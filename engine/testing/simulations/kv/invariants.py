@@ -3,14 +3,18 @@
 The checker builds its reference when an entry is applied for the first time: the fingerprint of the
 state after each entry, every change by its revision, and the value of each key at each revision.
 
-1 replicas that applied the same entries have the same state · 2 a response has an existing
-revision, not older than the one acknowledged before the request · 3 a read returns the values of
-its keys at its revision · 4 a write is applied once, at the acknowledged revision · 5 a write that
-was reported as failed is never applied · 6 watchers receive every change once, in order · 7 a lease
-lasts for its TTL after the last keep-alive request, and then expires · 8 the operations on each key
-are linearizable (`engine.verify`) · 9 once all faults have ended, every client gets its responses ·
-10 a repeated request gets its first answer again, also if that was a failure · 11 a key with a ttl
-expires on time and for good (`expiry_checker`). A key whose lease has ended may be missing in 3.
+1. Replicas that applied the same entries have the same state.
+2. A response has an existing revision, not older than the one acknowledged before the request.
+3. A read returns the values of its keys at its revision. A key whose lease has ended may be
+   missing.
+4. A write is applied once, at the acknowledged revision.
+5. A write that was reported as failed is never applied.
+6. Watchers receive every change once, in order.
+7. A lease lasts for its TTL after the last keep-alive request, and then expires.
+8. The operations on each key are linearizable (`engine.verify`).
+9. Once all faults have ended, every client gets its responses.
+10. A repeated request gets its first answer again, even if that was a failure.
+11. A key with a TTL expires on time and never returns (`expiry_checker`).
 """
 
 from __future__ import annotations
@@ -90,7 +94,8 @@ def token_of(value: bytes) -> bytes:
 def check_linearizability(
     history: History, counters: Counter[str], model: Model | None = None, invariant: str = "8"
 ) -> None:
-    """Check invariant 8, or its like with another model."""
+    """Raise InvariantViolation if the history of any key is not linearizable under `model`.
+    `invariant` is the label that the message begins with."""
     for result in check(history.operations(), model or KeyModel(), Limits(None, SEARCH_STEPS_MAX)):
         counters["linearizable"] += result.verdict == LINEARIZABLE
         counters["search limit reached"] += result.verdict == UNDECIDED
@@ -110,7 +115,8 @@ class ExpectedLease:
 
 
 class WriteChecker:
-    """Records of writes and leases, and invariants 4 and 5, which a sharded store has too."""
+    """Checks that each write is applied once, and never after it was reported as failed (invariants
+    4 and 5). It also records leases. The checkers of the plain and the sharded store extend it."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -121,7 +127,8 @@ class WriteChecker:
         self._failed_writes: set[bytes] = set()
 
     def _on_token_written(self, token: bytes, revision: int) -> None:
-        """Check invariants 4 and 5."""
+        """Record an applied write. Check that it was neither applied before nor reported as failed
+        (invariants 4 and 5)."""
         if token in self._write_revisions:
             raise InvariantViolation(
                 f"4: {token!r} is written at {self._write_revisions[token]}, and at {revision}"
@@ -133,7 +140,8 @@ class WriteChecker:
         self._write_revisions[token] = revision
 
     def check_succeeded(self, client: str, token: bytes, revision: int) -> None:
-        """Check invariant 4 for an acknowledged write."""
+        """Check that an acknowledged write was applied at the revision in its response (invariant
+        4)."""
         written_at = self._write_revisions.get(token)
         if written_at != revision:
             raise InvariantViolation(
@@ -141,7 +149,8 @@ class WriteChecker:
             )
 
     def check_failed(self, client: str, token: bytes) -> None:
-        """Check invariant 5 for a write that was reported as failed."""
+        """Check that a write that was reported as failed has not been applied (invariant 5), and
+        remember it."""
         if token in self._write_revisions:
             raise InvariantViolation(
                 f"5: {client} received a failure for {token!r}, which was applied"
@@ -168,7 +177,8 @@ class StoreInvariantChecker(WriteChecker):
     # --- replicas --------------------------------------------------------------------------------
 
     def on_applied(self, node: Process, index: int, state_machine: KvStateMachine) -> None:
-        """Check invariant 1 after an entry was applied."""
+        """Check that a replica's state after an entry equals that of the other replicas (invariant
+        1). The first replica to apply the entry sets the reference."""
         actual = fingerprint(state_machine)
         if index < len(self.fingerprints):
             self._check_fingerprint(node, index, actual)
@@ -182,10 +192,11 @@ class StoreInvariantChecker(WriteChecker):
         self._record_changes(state_machine)
 
     def on_answered(self, body: bytes, answer_frames: list[bytes]) -> None:
-        """Check invariant 10 for the requests of an entry."""
+        """Check that each repeated request in an entry gets the same answer as the first time
+        (invariant 10)."""
         entry = unpack_entry(body)
         for frame, answer_frame in zip(entry.frames if entry else (), answer_frames, strict=True):
-            if not answer_frame:  # it came before the format level of an operation
+            if not answer_frame:  # the store was not yet at the format level of the operation
                 continue
             requests = msgpack.unpackb(frame, use_list=False)[1:]
             for request, answer in zip(requests, unpack_answers(answer_frame)[1], strict=True):
@@ -195,7 +206,8 @@ class StoreInvariantChecker(WriteChecker):
                         raise InvariantViolation(f"10: {request} gets {first}, and then {answer}")
 
     def on_snapshot_loaded(self, node: Process, index: int, state_machine: KvStateMachine) -> None:
-        """Check invariant 1 after a snapshot was loaded."""
+        """Check that the state from a snapshot equals that of the other replicas at the same entry
+        (invariant 1)."""
         self.cluster.counters["loaded"] += 1
         self._check_fingerprint(node, index, fingerprint(state_machine))
 
@@ -246,7 +258,8 @@ class StoreInvariantChecker(WriteChecker):
     def check_revision(
         self, client: str, response: tuple[Any, ...], min_revision: int, *, local: bool
     ) -> None:
-        """Check invariant 2."""
+        """Check that the revision in a response exists and, unless the read was local, is at least
+        `min_revision` (invariant 2)."""
         if response[0] not in (OK, COMPARE_FAILED, NOT_FOUND):
             return
         revision = response[1]
@@ -263,7 +276,8 @@ class StoreInvariantChecker(WriteChecker):
         self.acknowledged_revision = max(self.acknowledged_revision, revision)
 
     def check_get(self, client: str, key: bytes, response: tuple[Any, ...]) -> None:
-        """Check invariant 3 for a single key."""
+        """Check that a read of one key returned the key's record at the revision of the response
+        (invariant 3)."""
         expected = self.key_at(key, response[1])
         actual = None if response[0] == NOT_FOUND else tuple(response[2:])
         if actual is None and expected is not None and expected[4]:
@@ -276,7 +290,8 @@ class StoreInvariantChecker(WriteChecker):
     def check_range(
         self, client: str, start: bytes, end: bytes | None, response: tuple[Any, ...]
     ) -> None:
-        """Check invariant 3 for a complete range."""
+        """Check that a range read returned exactly the keys that existed at the revision of the
+        response (invariant 3)."""
         expected = self.range_at(start, end, response[1])
         actual = [tuple(record) for record in response[4]]
         for row in [row for row in expected if row[5] and row not in actual]:
@@ -302,12 +317,14 @@ class StoreInvariantChecker(WriteChecker):
     # --- leases ----------------------------------------------------------------------------------
 
     def on_lease_renewed(self, lease: int, requested_at: Nanos) -> None:
-        """Check invariant 7 after a grant or keep-alive that was requested at this time."""
+        """Record a successful grant or keep-alive, and check that the lease lasted for its TTL from
+        the time of that request (invariant 7)."""
         self._check_lease(lease, self.leases[lease], requested_at)
         self.leases[lease].renewed_at = max(self.leases[lease].renewed_at, requested_at)
 
     def on_lease_not_found(self, lease: int) -> None:
-        """Check invariant 7 after a response that the lease does not exist."""
+        """Handle a response that a lease does not exist, and check that it did not expire early
+        (invariant 7)."""
         self._end_lease(lease)
 
     def _on_key_deleted(self, key: bytes, record: KeyRecord | None) -> None:
@@ -317,7 +334,8 @@ class StoreInvariantChecker(WriteChecker):
             self.expiry.check_missing(record[0], self.fastest_clock_rate)
 
     def _on_key_hidden(self, key: bytes, record: KeyRecord) -> None:
-        """Check a key with a lease that a read has missed before its deletion."""
+        """Handle a read that missed a key with a lease before the key was deleted, and check that
+        the lease did not end early."""
         self.cluster.counters["expired key hidden"] += 1
         self._on_key_deleted(key, record)
 

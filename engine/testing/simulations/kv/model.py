@@ -27,7 +27,8 @@ ABSENT = (None, 0, 0)
 
 
 class KeyModel:
-    """Model of one key, as described above. If a revision is unknown, any response is accepted."""
+    """Sequential model of one key, whose state is (value, revision, version). While the revision is
+    unknown, a response may have any revision."""
 
     initial: Hashable = ABSENT
 

@@ -238,7 +238,7 @@ def lease_expires_only_with_next_entry(*_: object) -> None:
 
 @MUTANTS.patch(StoreState, "is_expired")
 def expired_key_readable_until_deleted(original: Any, self: StoreState, lease: int) -> bool:
-    """Find a key that has expired until the log has deleted it."""
+    """Let reads find an expired key until a log entry has deleted it."""
     original(self, lease)
     return False
 
@@ -250,8 +250,8 @@ def expired_key_compared(*_: object) -> None:
 
 @MUTANTS.patch(StoreState, "is_expired")
 def key_expires_by_clock_of_leader(original: Any, self: StoreState, lease: int) -> bool:
-    """Hide a key whose time has come without waiting for an entry, so that it returns after a
-    failover."""
+    """Hide a key as soon as the leader's clock passes its deadline, without waiting for a log
+    entry. The key can then return after a failover."""
     clock = self.read_clock
     is_due = clock is not None and self.ends_by(lease, self.time + clock.idle_time, 0)
     return is_due or original(self, lease)
@@ -259,7 +259,7 @@ def key_expires_by_clock_of_leader(original: Any, self: StoreState, lease: int) 
 
 @MUTANTS.patch(StoreState, "has_due_lease")
 def due_key_readable_until_next_entry(*_: object) -> bool:
-    """Answer a read of a key whose time has come since the last entry."""
+    """Let reads find a key whose deadline has passed since the last log entry."""
     return False
 
 

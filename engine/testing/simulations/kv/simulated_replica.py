@@ -57,9 +57,12 @@ class StoreNetwork(PlannedCluster):
     """Base class of the simulations that have clients of a store."""
 
     def send(self, source: Process, link: Link, message: object) -> None:
-        """Send a message, without duplicating client requests: a client that is notified of a
-        failure relies on there being no other copy. Watch messages use one connection, which is
-        ordered."""
+        """Send a message with only those network faults that the store's protocol has to tolerate.
+
+        Client requests are never duplicated, because a client that is notified of a failure relies
+        on there being no other copy. Watch messages are only delayed or lost, because they use one
+        ordered connection.
+        """
         faults = self.network.faults
         if type(message) in (ClientRequest, ClientRequests):
             self.network.faults = faults._replace(duplicate=0.0)
@@ -74,7 +77,8 @@ class StoreGroup(RaftCluster):
 
     store_checker: WriteChecker
     on_undo: Callable[[Sequence[bytes], list[bytes]], None]
-    """Set by Redis traffic: see `SimulatedExecutor`."""
+    """Callback for each Redis pop that a leader tries to undo. `RedisTraffic` sets it, and
+    `SimulatedExecutor` calls it."""
 
     def set_clock_rate(self, name: str, numerator: int, denominator: int) -> None:
         """Set the clock rate of a computer, and record the fastest one: leases expire by the
@@ -102,7 +106,8 @@ class StoreGroup(RaftCluster):
 
 
 class CheckedCluster(StoreGroup):
-    """Base class of the cluster, with the records by which replicas and clients are checked."""
+    """Base class of the simulated store's cluster. It declares the invariant checker and the
+    history to which replicas and clients report."""
 
     store_checker: StoreInvariantChecker
     history: History
@@ -165,7 +170,10 @@ class CheckedRequestHandler(KvRequestHandler):
         return super().start_read_round()
 
     def on_reads_probed(self, read: ReadState, now: Nanos) -> None:
-        """Check the quorum itself: a deposed leader rarely probes, so stale reads are too rare."""
+        """Check that a quorum has replied to the read probe, and then serve the reads.
+
+        Waiting for a stale read would not find a missing quorum: a deposed leader rarely probes.
+        """
         node = self._node
         if len(node.probe_replies) < self._replies_needed:
             raise InvariantViolation(f"{node.name} confirms reads without a quorum of replies")
@@ -199,7 +207,7 @@ class SimulatedReplica(ReplicaServer):
 
 
 class KvNode(SimulatedNode):
-    """Run of a replica."""
+    """One simulated process of a store's replica, from its start until it is killed."""
 
     cluster: CheckedCluster
     handler: CheckedRequestHandler
@@ -239,8 +247,8 @@ class KvNode(SimulatedNode):
                 self.cluster.send(self, *send)
 
     def start(self, job: Job) -> None:
-        """Start a job. Sometimes an operator requests a snapshot just before one from the leader
-        replaces the state."""
+        """Start a background job. If the job installs a snapshot, sometimes request a local
+        snapshot first, as an operator might, so that the two race."""
         super().start(job)
         is_installing = type(job.work) in (FinishSnapshot, ReadSnapshot)
         if is_installing and self.server.applied_index and self.cluster.queue.chance(0.5):
@@ -254,7 +262,8 @@ class KvNode(SimulatedNode):
         self.cluster.store_checker.on_snapshot_loaded(self, index, self.handler.state_machine)
 
     def check_state(self, index: int) -> None:
-        """Check the state's own invariants after some entries, which differ between members."""
+        """Run the state machine's own consistency check after every `CHECK_INTERVAL` entries.
+        Different members do so at different entries."""
         if self.cluster.checked and (index + self.member_id) % CHECK_INTERVAL == 0:
             for machine in self.handler.served_machines().values():
                 machine.check()

@@ -5,11 +5,11 @@ clients run the production client core and watches. The faults are those of
 `engine.testing.simulations.raft.simulation`; besides, clients are partitioned from some replicas,
 and the monotonic clocks of computers start at random values. `invariants` lists the checks. Some
 seeds also have the Redis clients of `engine.testing.simulations.redis`, and some have keys with a
-ttl, of which each entry deletes only one.
+TTL. In the latter, each log entry deletes only one expired key, so that deletion lags.
 
-After the fault period every pending request must get its response. Then one aimed fault cuts off
-the leader with a client. At the end leases expire, watchers receive all remaining events, and all
-replicas must have the same state, byte for byte.
+After the fault period every pending request must get its response. Then a scripted partition cuts
+off the leader together with one client. At the end leases expire, watchers receive all remaining
+events, and all replicas must have the same state, byte for byte.
 """
 
 from __future__ import annotations
@@ -55,7 +55,8 @@ ISOLATED_LEADER_SHARE = 0.3
 """Share of the seeds with faults in which leaders are partitioned from the replicas but not from
 clients: stale reads only show while two nodes consider themselves leader."""
 SPLIT_TIMEOUT: Nanos = 2 * LAN_TIMEOUTS.election_max
-"""Timeout of a request to a leader that is cut off; it steps down before."""
+"""Timeout of a request to a leader that is cut off. It is long enough for that leader to step down
+first."""
 EXPIRY_CLIENTS = 3
 _SLOW_DELETION = Patch(cast("type", store_state), "EXPIRE_KEYS_MAX", lambda _: 1)
 
@@ -181,8 +182,11 @@ class KvCluster(CheckedCluster, StoreNetwork):
         self.queue.schedule(pause, self.heal)
 
     def _split_with_leader(self) -> None:
-        """Partition the leader and one client from all others, in one of two ways that chance
-        rarely produces. The cluster has settled before, and settles again afterwards."""
+        """Run one of two scripted partitions that random faults rarely produce. In both, one client
+        reaches only the leader, and the leader is cut off from its followers.
+
+        The cluster has settled before, and must settle again afterwards.
+        """
         leader, (near, far, *_) = self.leader(), self.clients
         if leader is None:
             return
@@ -236,8 +240,9 @@ class KvCluster(CheckedCluster, StoreNetwork):
             self.redis.check_history()
 
     def _check_liveness(self) -> None:
-        """Check invariant 9, and invariant 1 at the end. It only applies if a quorum still has its
-        data."""
+        """Check that all requests get responses after the faults (invariant 9), and that all
+        replicas end with the same state (invariant 1). Call it only if a quorum still has its data.
+        """
         self._settle_by = self.faults_end_at + LIVENESS_TIMEOUT
         self._wait_until("all requests have responses", self._all_idle)
         if not self.counters["no faults"]:
@@ -266,7 +271,8 @@ class KvCluster(CheckedCluster, StoreNetwork):
         self.counters["liveness checked"] += 1
 
     def _wait_until(self, description: str, condition: Callable[[], bool]) -> None:
-        """Run until the condition holds; invariant 9 sets the deadline."""
+        """Run the simulation until the condition holds. Raises InvariantViolation (invariant 9) if
+        the deadline for settling passes first."""
         deadline = self._settle_by
         while not condition():
             if self.queue.now > deadline:

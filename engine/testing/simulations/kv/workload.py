@@ -40,17 +40,19 @@ could succeed twice."""
 LEASED_RANGE = (LEASED_PREFIX, prefix_end(LEASED_PREFIX))
 TXN = "txn "
 EXPECT_ABSENT_PROBABILITY = 0.5
-"""Share of compares that expect a missing key: only that state recurs, since each value is written
-once."""
+"""Share of compare-and-set requests that expect the key to be missing. That is the only state that
+a key can return to, since each value is written only once."""
 RETAINED_REVISIONS = 20
 """Number of revisions that a compaction leaves."""
 
 
 class PlannedRequest(Record):
-    """Request that a lane is going to send.
+    """A request that a simulated client is about to send, with the data that is needed to check its
+    result.
 
-    `key` is "" if the linearizability search ignores it. `tokens` are the unique texts that a write
-    stores. `subject` is a lease, or a range.
+    `key` is "" if the linearizability search ignores the request. `tokens` are the unique texts
+    that a write stores. `subject` is what else the request is about, such as a lease or a range of
+    keys.
     """
 
     kind: str
@@ -62,7 +64,8 @@ class PlannedRequest(Record):
 
 
 class Lane:
-    """Sequence of requests of a client, one at a time."""
+    """One of the concurrent request streams of a simulated client. It has at most one request
+    pending."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -70,13 +73,14 @@ class Lane:
         self.pending: PendingRequest | None = None
         self.called_at: Nanos = 0
         self.had_leader = False
-        """True if there had been a leader before the request: waiting for the first leader is no
-        failure."""
+        """True if a leader had been elected before the request was sent. A timeout before the first
+        election is expected even without faults."""
         self.min_revision = 0
 
 
 class SimulatedClient:
-    """Client process."""
+    """Simulated client process that sends random requests, and passes each result to the invariant
+    checker."""
 
     def __init__(self, cluster: CheckedCluster, number: int) -> None:
         rng = cluster.queue.rng
@@ -335,7 +339,8 @@ class SimulatedClient:
 
 
 class SimulatedWatcher:
-    """Watcher process."""
+    """Simulated client process that watches a range of keys, and checks that it receives every
+    change once and in order."""
 
     def __init__(self, cluster: CheckedCluster, number: int) -> None:
         rng = cluster.queue.rng

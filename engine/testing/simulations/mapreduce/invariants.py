@@ -13,8 +13,9 @@ and as durable, and looks at the files.
 * No attempt number is used twice, even by different coordinators; finished work is not assigned
   again.
 * Without faults, no task is assigned twice, however long it takes.
-* The job's own counters count each record and key once, and no warning calls it nondeterministic.
-* The result has each note once.
+* The job's own counters count each record and key once, and no warning claims that the job is
+  nondeterministic.
+* Each note about the input appears once in the job's result.
 * Exactly the skipped records are missing from the output, and the report counts them.
 * At the end, the output is the expected one and there is no other file.
 """

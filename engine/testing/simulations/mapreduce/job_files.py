@@ -26,7 +26,8 @@ class JobFiles(SimulatedDisk):
         super().__init__(rng)
         self.synchronous = True
         self.job_ended = False
-        """True if runs and parts were removed for good: workers can write no more."""
+        """True once the job's scratch files have been deleted. Workers can write no more files
+        after that."""
         self.restore_file(JOURNAL, b"")
 
     def exists(self, name: str) -> bool:
@@ -48,7 +49,8 @@ class JobFiles(SimulatedDisk):
             self.remove(name)
 
     def delete_scratch(self) -> None:
-        """Remove all runs and parts, and the buffer."""
+        """Remove the job's intermediate files: sorted runs, unpublished parts of the output, and
+        buffered chunks."""
         self.job_ended = True
         for name in self.names():
             if name.startswith(("run-", "part-", CHUNK_PREFIX)):

@@ -16,7 +16,7 @@ from engine.mapreduce.messages import RECORDS_PER_FILE, InputNote, Split
 
 WORDS = ("a", "bee", "cat", "dog", "eel", "fox", "gnu", "hen")
 NOTED_WORD = "gnu"
-"""A split with this word causes a note."""
+"""Word that makes a worker report an `InputNote` for the split that contains it."""
 IDENTITY = (0, 0, 0)
 
 Records = dict[int, str]
@@ -25,16 +25,19 @@ SEGFAULT = -11
 EXIT_CODES = (SEGFAULT, 0, 1)
 """Exit codes of a worker that reads a bad record."""
 HANGS = 1001
-"""Marker instead of an exit code: the record never ends, and the worker's heartbeat goes on."""
+"""Pseudo exit code for a record whose `map` call never returns, while the worker's heartbeat
+continues."""
 RAISES = 1000
-"""Marker instead of an exit code: the job's code raises, and the worker skips the key by itself."""
+"""Pseudo exit code for a key whose `reduce` call raises an exception. The worker skips that key by
+itself."""
 
 
 class BadRecords:
-    """At most one bad record of `map` and one bad key of `reduce`, with the exit codes they cause.
+    """At most one record that makes `map` fail and one key that makes `reduce` fail, with their
+    exit codes.
 
-    Exit codes are only known of supervised workers, so records that crash a worker exist only
-    there.
+    The coordinator learns exit codes only from workers that it has started. So records that crash a
+    worker are generated only for jobs without workers that join by themselves.
     """
 
     def __init__(self, rng: random.Random, plan: dict[str, Any], texts: list[Records]) -> None:
@@ -56,7 +59,8 @@ class BadRecords:
 
 
 class JobInputs:
-    """The splits of a job, and their true content."""
+    """Random input of a simulated job: the splits that the scheduler sees, and the words that each
+    really contains."""
 
     def __init__(self, rng: Random, plan: dict[str, Any]) -> None:
         self.splits: list[Split] = []

@@ -191,7 +191,7 @@ def no_copies(*_: object) -> bool:
 
 @MUTANTS.patch(Dispatcher, "_is_overdue")
 def healthy_worker_copied(*_: object) -> bool:
-    """Copy the last tasks, whatever their workers do."""
+    """Start backup copies of the last tasks even if their workers are healthy."""
     return True
 
 
@@ -213,7 +213,8 @@ def copied_task_freed(_: object, self: AttemptTable, attempt: Attempt) -> None:
 
 @MUTANTS.patch(AttemptTable, "_supersede")
 def rest_of_lost_run_forgotten(_: object, self: AttemptTable, attempt: Attempt) -> None:
-    """Do not read again the other splits of a run that has lost one split to a copy."""
+    """When a backup copy wins one split of a worker's uncommitted run, do not reassign the other
+    splits of that run."""
     self._retire(attempt, "superseded")
     self.superseded.add(attempt.number)
 
@@ -234,7 +235,8 @@ def next_input_taken_as_empty(original: Any, self: SplitQueue, first: int, end: 
 
 @MUTANTS.patch(Dispatcher, "on_scanned")
 def lost_chunks_taken_as_empty(original: Any, self: Dispatcher, now: int, report: Scanned) -> None:
-    """Take all free splits of a stream as empty at its end, also earlier ones."""
+    """When the end of a stream is found, treat all its unassigned splits as empty, including those
+    before the end."""
     original(self, now, report)
     attempts = self._attempts
     if report.attempt in attempts.empty_splits:
@@ -254,7 +256,8 @@ def empty_splits_forgotten(
 
 @MUTANTS.patch(AttemptTable, "complete_decoding")
 def copied_chunk_buffered(original: Any, *arguments: Any) -> bool:
-    """Put a chunk into the buffer even if a copy has it."""
+    """Put a decoded chunk into the buffer even if a backup copy of its task is already reading
+    it."""
     original(*arguments)
     return True
 

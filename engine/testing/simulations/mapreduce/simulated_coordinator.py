@@ -57,8 +57,8 @@ class SimulatedCoordinator(Process):
         super().__init__(cluster, "coordinator", "coordinator", self.scheduler)
 
     def on_progress(self, progress: ProgressChanged) -> None:
-        """Report progress through shared memory: seen at the next loop iteration, but not a reason
-        for one."""
+        """Queue a worker's progress for the next loop iteration, without waking the coordinator.
+        Real workers report it through shared memory, which wakes no process either."""
         self._inbox.append(progress)
 
     def write(self, writes: Sequence[Write]) -> int:

@@ -44,11 +44,12 @@ from engine.testing.simulations.mapreduce.job_inputs import (
 from engine.testing.simulator.event_queue import MILLISECOND, EventQueue
 
 Chunk = tuple[list[str], bool]
-"""(words, whether the stream has nothing after them)"""
+"""One chunk of a stream: its words, and whether it is the last chunk."""
 
 
 class Cursor:
-    """Position in a stream, which only moves forward: the number of its next chunk."""
+    """A worker's read position in a stream. It only moves forward, as in a compressed file, so
+    reading an earlier chunk means starting over."""
 
     def __init__(self, inputs: JobInputs, on_decoded: Callable[[str, int], None]) -> None:
         self._inputs, self._on_decoded = inputs, on_decoded
@@ -62,7 +63,8 @@ class Cursor:
         self._words = []
 
     def result(self, task: Map) -> Chunk | None:
-        """Return the split, or None if more must be decoded."""
+        """Return the words of the task's split and whether the stream ends there. Return None if
+        more chunks must be decoded first."""
         has_ended = self._number == len(self._inputs.chunks[self._path])
         return (self._words, has_ended) if has_ended or self._number == task.end else None
 
@@ -75,14 +77,16 @@ class Cursor:
 
 
 def encode_chunk(chunk: Chunk) -> bytes:
-    """Return the content of a file in the buffer."""
+    """Encode a decoded chunk, with a checksum, as the contents of the file through which it is
+    passed to another worker."""
     words, is_last = chunk
     data = " ".join([str(is_last), *words]).encode()
     return crc32(data).to_bytes(4, "big") + data
 
 
 def take_chunk(disk: JobFiles, path: str) -> Chunk | None:
-    """Delete a file of the buffer and return its chunk; None if it is missing or damaged."""
+    """Read and delete the file of a chunk that another worker has decoded. Return None if the file
+    is missing or damaged."""
     if not disk.exists(path):
         return None
     data = disk.read(path)
@@ -94,7 +98,7 @@ def take_chunk(disk: JobFiles, path: str) -> Chunk | None:
 
 
 class WorkerHost(Protocol):
-    """Interface that a worker uses of its cluster."""
+    """The parts of the simulated cluster that a worker uses."""
 
     queue: EventQueue
     disk: JobFiles
@@ -134,7 +138,8 @@ class SimulatedWorker:
         self.alive = True
         self.stopped = False
         self.crawling_state = ""
-        """State of its process while it crawls: "T" (mostly stopped) or "R" (its core is taken)."""
+        """Process state of a worker that is starved of CPU time: "T" if it is mostly stopped, "R"
+        if another process occupies its core. Empty for a normal worker."""
         self.position: tuple[int, ...] = (0,) * PAGE_WORDS
         self._inbox: deque[object] = deque()
         self._table: list[tuple[Map, Records]] = []
@@ -167,12 +172,14 @@ class SimulatedWorker:
         self.stopped = True
 
     def crawl(self, state: str) -> None:
-        """Crawl for the rest of the process's life."""
+        """Slow this worker down for the rest of its life, so that its heartbeat continues but no
+        task ends. `state` is the process state that probes will see."""
         self.stopped, self.crawling_state = True, state
         self._beat()
 
     def activity(self) -> Activity:
-        """Return what a probe finds."""
+        """Return the process state and times that the coordinator sees when it probes this
+        worker."""
         if self.crawling_state:
             return Activity(self.node, self.crawling_state, 1, self.host.queue.now)
         state = "T" if self.stopped else "R" if self._busy else "S"

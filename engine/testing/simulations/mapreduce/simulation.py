@@ -2,8 +2,8 @@
 and files.
 
 One seed draws the job, the timings and the faults (`SHAPE`, `FAULTS`). `invariants` lists the
-checks, and `mutants` the bugs that they must find. Faults end after `FAULT_PERIOD`, except for one
-worker that crawls, and the job must end before `DEADLINE`.
+checks, and `mutants` the bugs that they must find. Faults end after `FAULT_PERIOD`, except that one
+worker may stay starved of CPU time, and the job must end before `DEADLINE`.
 """
 
 from __future__ import annotations
@@ -43,10 +43,11 @@ from engine.testing.simulator.runner import InvariantViolation, SimulationRunner
 FAULT_PERIOD: Nanos = 400 * MILLISECOND
 """Time at which faults end."""
 DEADLINE: Nanos = 120_000 * MILLISECOND
-"""Time by which the job must end; the longest timeout in it is that for a process that never
-joins."""
+"""Virtual time by which the job must end. It allows for the scheduler's longest timeout, which is
+that for a worker that never joins."""
 CRAWL_DEADLINE: Nanos = 5_000 * MILLISECOND
-"""Time by which the job must end although a worker crawls."""
+"""Virtual time by which the job must end if one worker is starved of CPU time and never finishes a
+task."""
 FIRST_JOINED_NODE = 1_000_000
 """First node number of the workers that were started by hand."""
 EVENTS_MAX = 200_000
@@ -86,7 +87,8 @@ FAULTS: dict[str, Sequence[object]] = {
     "damage": (0, 1, 3),
     "crawl": (0, 1, 1),
 }
-"""Fault rates per message or moment first, then the number of faults of each kind."""
+"""Possible values for each kind of fault, of which the first means no fault. Probabilities come
+first, and then the numbers of faults per run."""
 
 
 class MapReduceCluster(CoordinatorHost):
@@ -280,7 +282,8 @@ class MapReduceCluster(CoordinatorHost):
             self.queue.schedule(1, worker.exit, -9)
 
     def probe_workers(self, nodes: list[int]) -> tuple[Activity, ...]:
-        """Probe the supervised workers, and joined ones only if the plan lets a worker crawl."""
+        """Return the activity of these workers. Workers that joined by themselves are included only
+        in seeds that starve a worker of CPU time."""
         workers = [self.workers[node] for node in nodes if node in self.workers]
         return tuple(one.activity() for one in workers if one.supervised or self.plan["crawl"])
 
@@ -383,8 +386,8 @@ class MapReduceCluster(CoordinatorHost):
             if self.queue.chance(0.5):
                 self._resume_when_copied(worker)
         elif worker is not None and name == "crawl":
-            # This fault never ends, so only copies on another worker can finish the job. A record
-            # on a taken core does exceed `record_timeout`.
+            # This fault never ends, so only backup copies on another worker can finish the job.
+            # With a record timeout, use state "T": a record would exceed the timeout in state "R".
             if self.plan["supervised"] + self.plan["joined"] > 1:
                 worker.crawl("T" if self.has_hang else self.queue.rng.choice("TR"))
         elif worker is not None and name == "cut" and not worker.supervised:
@@ -393,7 +396,8 @@ class MapReduceCluster(CoordinatorHost):
             self._reconnect(worker)
 
     def _resume_when_copied(self, worker: SimulatedWorker) -> None:
-        """Let a stopped worker compete with the first copy of one of its tasks."""
+        """Resume a stopped worker shortly after the scheduler has started a backup copy of one of
+        its tasks, so that the two race."""
         if self.coordinator is None or not worker.alive or not worker.stopped:
             return
         state = self.coordinator.scheduler.pool.workers.get(worker.node)
@@ -403,15 +407,16 @@ class MapReduceCluster(CoordinatorHost):
             self.queue.schedule(MILLISECOND, self._resume_when_copied, worker)
 
     def _pick_worker(self) -> SimulatedWorker | None:
-        """Return any worker, but more often one that is decoding or in a record."""
+        """Return a random worker, preferring one that is decoding or mapping; None if there are no
+        workers."""
         nodes = sorted(self.workers)
         if self.queue.chance(0.5):
             nodes = [n for n in nodes if self.workers[n].position[PHASE] == MAPPING] or nodes
         return self.workers[self.queue.rng.choice(nodes)] if nodes else None
 
     def _damage_file(self) -> None:
-        """Corrupt or remove an accepted file. After its last check no recovery is possible, so none
-        is damaged then."""
+        """Corrupt or remove a file that the coordinator has accepted. Do nothing once publishing
+        has begun, because damage after the last check cannot be repaired."""
         written = self.checker.written
         paths = sorted(path for path in written.accepted_paths if self.disk.exists(path))
         if paths and not written.publishing:

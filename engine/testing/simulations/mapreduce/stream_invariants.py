@@ -1,11 +1,15 @@
-"""Invariants of streams and their buffer; `invariants` checks that each chunk counts once.
+"""Invariants for inputs that are streams, which one worker decodes and passes to the others in
+chunks.
 
-* The buffer has a few files per worker. Only an attempt that is lost or superseded may leave a file
-  behind, and a coordinator that dies its whole buffer.
+The chunks wait in files, called the buffer. (`invariants` checks that each chunk counts once.)
+
+* The buffer has only a few files per worker. A lost or superseded attempt may leave one file
+  behind, and a coordinator that dies may leave its whole buffer.
 * Each reported file is sent to a worker or deleted by the time all splits are read.
 * A worker that waits for chunks is asked to commit long before its lease expires.
 * Without faults, each chunk is decoded exactly once.
-* Without faults, the reader of the last input maps no chunk while another worker has no task.
+* Without faults, the worker that decodes the last input does not map a chunk itself while another
+  worker is idle.
 """
 
 from __future__ import annotations
@@ -21,11 +25,13 @@ from engine.testing.simulations.mapreduce.job_files import CHUNK_PREFIX, JobFile
 from engine.testing.simulations.mapreduce.job_inputs import JobInputs
 
 FILES_PER_WORKER = 4
-"""Two chunks in the buffer, and two that were sent to the worker."""
+"""Maximum number of files with decoded chunks per worker: two that wait in the buffer, and two that
+were assigned to the worker."""
 
 
 class StreamChecker:
-    """Invariant checker; `counters` are those of the cluster, with those of past coordinators."""
+    """Checks how the scheduler shares the chunks of streams among workers. `counters` are the
+    cluster's event counts, which include those of coordinators that have crashed."""
 
     def __init__(
         self, disk: JobFiles, inputs: JobInputs, workers: int, counters: Counter[str]
@@ -76,7 +82,8 @@ class StreamChecker:
         self._check_buffer(scheduler)
 
     def _check_buffer(self, scheduler: Scheduler) -> None:
-        """Check the number of files in the buffer; once all splits are read, only leaks remain."""
+        """Check that the buffer of decoded chunks has no more files than allowed. Once all splits
+        are read, only files that faults have left behind may remain."""
         counters, outcomes = self._counters, scheduler.attempts.outcome_counts
         limit = sum(counters[name] + outcomes[name] for name in ("lost", "superseded"))
         limit += counters["restart"] * FILES_PER_WORKER * self._workers

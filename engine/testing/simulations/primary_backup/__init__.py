@@ -1,1 +1,4 @@
-"""Simulation of the primary/backup store: `simulation` has the cluster, `mutants` known bugs."""
+"""Simulation of the primary/backup store, the counterpart of the `pbservice` lab in MIT's 6.824.
+
+`simulation` has the cluster, and `mutants` has known bugs that it must find.
+"""

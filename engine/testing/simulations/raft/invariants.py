@@ -3,12 +3,19 @@
 The checker keeps its own records: the durable content of each disk, all appended, applied and
 committed entries, and the leader of each term. It does not rely on the nodes' view of these.
 
-1 at most one leader per term · 2 a leader only appends · 3 logs with an entry of equal index and
-term are equal up to it · 4 a leader has all committed entries · 5 all nodes apply the same entries
-· 6 committed entries are on the disks of a quorum · 7 messages promise only durable state · 8
-acknowledged entries are never lost · 9 one membership change at a time, with overlapping quorums ·
-10 a snapshot equals a replay of the log (1 to 5 as in figure 3.2 of Ongaro's thesis). The
-simulation checks 11: a read sees everything that was acknowledged before it.
+1. A term has at most one leader.
+2. A leader only appends to its log.
+3. Logs with an entry of equal index and term are equal up to that entry.
+4. A leader has all committed entries.
+5. All nodes apply the same entries.
+6. Committed entries are on the disks of a quorum.
+7. Messages promise only durable state.
+8. Acknowledged entries are never lost.
+9. There is one membership change at a time, and its quorums overlap.
+10. A snapshot equals a replay of the log.
+11. A read sees everything that was acknowledged before it (checked in `simulation`).
+
+Invariants 1 to 5 are those of figure 3.2 in Ongaro's thesis.
 """
 
 from __future__ import annotations
@@ -94,8 +101,9 @@ class ExpectedDisk:
         self.damaged = False
         """True if bits were flipped since the last recovery."""
         self.promised: ExpectedLog | None = None
-        """Log before it was damaged. The node does not vote until it has all of that again, so its
-        earlier acknowledgements still count."""
+        """The node's log as it was before its disk was damaged; None if nothing is missing. The
+        node does not vote until it has all of that log again, so its earlier acknowledgements still
+        count."""
 
     def has_entry(self, index: int, term: int) -> bool:
         """Return whether the disk has this entry, has a snapshot that covers it, or is bound to
@@ -113,7 +121,8 @@ class InvariantChecker:
         self.leaders: dict[int, int] = {}
         self.campaigns: set[tuple[int, int]] = set()
         self.appended: dict[tuple[int, int], tuple[int, int]] = {}
-        """(index, term): (checksum, term of the entry before)."""
+        """For each entry that any node has appended, by (index, term): its checksum, and the term
+        of the entry before it."""
         self.applied_log: list[tuple[int, int, int]] = [(0, 0, 0)]
         """Applied entries by index: term, checksum of the body, digest of all commands up to it."""
         self.commit_index = self.commit_term = 0
@@ -183,7 +192,8 @@ class InvariantChecker:
                 self._check_configuration_change(node, index, entry)
 
     def _check_configuration_change(self, node: SimulatedNode, index: int, entry: Entry) -> None:
-        """Check invariant 9."""
+        """Check that a leader makes one membership change at a time, with overlapping quorums, and
+        only after it has committed an entry of its own term (invariant 9)."""
         current = node.raft.membership.configuration_at(index - 1)
         new = decode_configuration(entry.body)
         self.cluster.counters["change appended"] += 1
@@ -202,7 +212,7 @@ class InvariantChecker:
             )
 
     def on_synced(self, node: SimulatedNode, ticket: int) -> None:
-        """Record that all groups up to this ticket are durable."""
+        """Record that a node's groups of writes up to the number `ticket` are durable."""
         disk = self.disk(node.member_id)
         while disk.pending and disk.pending[0][0] <= ticket:
             for record in disk.pending.pop(0)[1]:
@@ -344,7 +354,8 @@ class InvariantChecker:
     # --- state machines --------------------------------------------------------------------------
 
     def on_applied(self, node: SimulatedNode, index: int, entry: Entry) -> None:
-        """Check invariants 5 and 8: there is one sequence of committed entries."""
+        """Check that a node applies the same entry at this index as all other nodes (invariants 5
+        and 8)."""
         applied = self.applied_log
         if index < len(applied):
             expected = applied[index]
@@ -362,7 +373,8 @@ class InvariantChecker:
     def on_snapshot_loaded(
         self, node: SimulatedNode, previous: int, index: int, digest: int
     ) -> None:
-        """Check invariant 10, and that a state machine at entry `previous` does not go back."""
+        """Check that a loaded snapshot equals a replay of the log (invariant 10), and is not older
+        than the entry `previous`, which the node had applied."""
         if index < previous:
             raise InvariantViolation(
                 f"10: {node.name} goes back from {previous} to a snapshot of {index}"

@@ -47,12 +47,14 @@ def wiped_node_keeps_id(original: Any, self: NodeGroup, name: str) -> None:
     member = self.member_ids[name]
     original(self, name)
     self.member_ids[name] = member
-    self.checker.disks.pop(member, None)  # only what follows from the lost vote counts
+    # Forget the old disk, so that the checker reports only the effects of the lost vote.
+    self.checker.disks.pop(member, None)
 
 
 @MUTANTS.patch(FaultSchedule, "_kill_node", "wiped_node_keeps_id")
 def lose_disk_with_process(_: object, self: FaultSchedule) -> None:
-    """Lose disks often enough that a vote is among what is lost."""
+    """Replace each kill by the loss of a disk, so that a recorded vote is lost often enough to
+    reveal the bug."""
     self._wipe_disk()
 
 

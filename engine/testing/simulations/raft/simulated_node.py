@@ -118,14 +118,16 @@ class CountingStateMachine:
 
 
 class SimulatedNode(Process):
-    """Run of a node. Raises OSError, DamagedData or `Crashed` where a real process would
-    exit."""
+    """One simulated process of a Raft node, from its start until it is killed. The constructor
+    raises OSError, DamagedData or `Crashed` where a real process would exit."""
 
     cluster: NodeCluster
     replied_term = 0
-    """Latest term in a reply to this node: it cannot be leader in an earlier one any more."""
+    """Highest term in any reply that this node has received. It must not act as leader of an
+    earlier term after that."""
     leadership_end = ""
-    """Event that ends this node's leadership, if terms are to be short."""
+    """Event at which the simulation will depose this leader: "election", "commit" or "time". It is
+    empty unless the seed has short terms."""
     last_written_index = 0
     """Last index that was written to its log."""
 
@@ -165,7 +167,8 @@ class SimulatedNode(Process):
         self.server = self.make_server(raft, store, limits)
         self.server.restore_newest_snapshot()
         self.proposals: dict[int, int] = {}
-        """Context of the request for each log index that it has appended as leader."""
+        """For each log index that this node has appended as leader, the ID of the client
+        request."""
         self.checked_commit = 0
         self.configuration = raft.membership.current
         """Configuration after the last loop iteration, for the invariant checker."""

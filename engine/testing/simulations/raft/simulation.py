@@ -31,15 +31,17 @@ DUPLICATE_CHUNK_PROBABILITY = 0.3
 """Probability that a snapshot chunk is sent again much later, in seeds with faults. After the fault
 period the same share of chunks is lost instead."""
 FAULT_PERIOD: Nanos = 3 * SECOND
-"""Time at which faults end; later if elections take longer."""
+"""Virtual time at which faults end. It is doubled for seeds with long election timeouts or short
+terms."""
 SHORT_LEADERSHIP_SHARE = 0.4
 """Share of the seeds with faults in which leaders are soon replaced: most bugs show at a change of
 leader."""
 IDLE_SEEDS = 4
-"""In one of so many seeds groups become idle, after a pause so short that faults cause it."""
+"""One in this many seeds enables idle heartbeats. Their interval is so short that a group goes idle
+during the pauses that faults cause."""
 LIVENESS_ELECTIONS = 40
-"""Multiple of `election_max` within which a healed cluster must commit: ten elections, and the
-backoff that earlier failed campaigns have added to the first of them."""
+"""Time within which a healed cluster must commit an entry, as a multiple of `election_max`. It
+allows for ten elections, plus the backoff from earlier failed campaigns."""
 
 SHAPE: dict[str, Sequence[object]] = {
     "members": (1, 2, 3, 3, 3, 4, 5),
@@ -87,7 +89,8 @@ class SimulatedRequest:
     def __init__(self, client: int, body: bytes, min_index: int) -> None:
         self.client, self.body = client, body
         self.min_index = min_index
-        """Index that was acknowledged when a read was requested."""
+        """For a read, the last index that had been acknowledged to any client when the read was
+        requested. The result must include it."""
         self.appended: tuple[int, int] | None = None
 
 
@@ -136,8 +139,8 @@ class RaftCluster(NodeGroup):
             self.queue.schedule(self.faults_end_at, self._end_faults)
 
     def on_leader_elected(self, node: SimulatedNode) -> None:
-        """Choose the end of a new leader's term, if terms are to be short: at once, after its first
-        commit, or after some time."""
+        """In seeds with short terms, schedule the fault that ends a new leader's term: at once,
+        after its first commit, or after some time."""
         if not self.plan["term_length"] or self.faults_ended:
             return
         node.leadership_end = self.queue.rng.choice(

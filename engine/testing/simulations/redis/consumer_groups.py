@@ -1,9 +1,11 @@
-"""Producers and consumers of a stream with two groups, and the checks of what they observe.
+"""Producers and consumers of a Redis stream with two consumer groups, and the checks of what they
+observe.
 
-G1 their commands are linearizable, with last reads of all that is pending or new: so each group
-delivers each entry to one consumer, and keeps it until it is acknowledged · G2 a command fails
-only for want of a leader, a session or its group · G3 once all faults have ended, a new entry ends
-a wait in each group, and so does the end of the group.
+* G1: Their commands are linearizable, including final reads of all pending and new entries. So each
+  group delivers each entry to one consumer, and keeps it until it is acknowledged.
+* G2: A command fails only if there is no leader, its session has expired, or its group is missing.
+* G3: Once all faults have ended, a new entry wakes a blocked consumer in each group. Destroying the
+  group wakes it too.
 """
 
 from __future__ import annotations
@@ -40,30 +42,35 @@ OPERATIONS = {
     SUMMARY: 5,
     DESTROY: 1,
 }
-"""Commands with their weights. A client that has found no group creates it."""
+"""Templates of the commands that clients send, each with its weight in the random choice. A client
+that finds its group missing sends `CREATE` instead."""
 _TIME_TO_BLOCK: Nanos = 100 * MILLISECOND
 _ID = re.compile(rb"\n(1-\d+)\r")
 _NOTHING = encode_reply(NULL_ARRAY, False)
 _NO_GROUP, _BUSY_GROUP = encode_reply(NO_GROUP, False), encode_reply(BUSY_GROUP, False)
 
 Wait = Callable[[str, Callable[[], bool]], None]
-"""Runs the simulation until a condition holds, and raises with its description at a deadline."""
+"""Function that runs the simulation until a condition holds. If a deadline passes first, it raises
+an error with the given description."""
 
 
 def has_consumer_groups(seed: int) -> bool:
-    """Return whether a seed with Redis traffic has this traffic too; every second one does."""
+    """Return whether a seed has clients of consumer groups. Every second seed with Redis traffic
+    does."""
     return seed % 8 == 6
 
 
 class GroupTraffic:
-    """Clients of these gateways."""
+    """The simulated clients that produce and consume a Redis stream through these gateways, and
+    their history."""
 
     def __init__(self, cluster: StoreGroup, gateways: Sequence[SimulatedGateway]) -> None:
         self.cluster, self.history, self.token_count = cluster, History(), 0
         self._clients = [Consumer(self, n, gateways[n % len(gateways)]) for n in range(CONSUMERS)]
 
     def check_liveness(self, wait_until: Wait) -> None:
-        """Check G3, and make the last reads, in a store that has settled."""
+        """After the faults, read all remaining entries, and check that blocked consumers are woken
+        by a new entry and by the end of their group (G3)."""
         producer, *waiters = self._clients
 
         def run(client: Consumer, operation: str, group: str) -> None:
@@ -91,12 +98,12 @@ class GroupTraffic:
             wait_until(f"G3: {operation} has ended a wait in each group", all_idle)
 
     def check_history(self) -> None:
-        """Check G1."""
+        """Check that the commands on the stream are linearizable (G1)."""
         check_linearizability(self.history, self.cluster.counters, GroupModel(), "G1")
 
 
 class Consumer:
-    """Connection to a gateway, which sends one command after the other."""
+    """Simulated Redis client that sends random stream commands through a gateway, one at a time."""
 
     def __init__(self, traffic: GroupTraffic, number: int, gateway: SimulatedGateway) -> None:
         self._traffic, self._cluster, self._queue = traffic, traffic.cluster, traffic.cluster.queue
@@ -120,7 +127,8 @@ class Consumer:
             self.submit(operation, self._queue.rng.choice(GROUPS))
 
     def submit(self, operation: str, group: str) -> None:
-        """Send a command like those of `OPERATIONS`."""
+        """Send a command to a group. `operation` is a template like those in `OPERATIONS`, whose
+        lower-case words are filled in."""
         self._group, self._has_failed = group, False
         self.words = tuple([word for one in operation.split() for word in self._expand(one)])
         self._queue.log(self.name, "requests", self.words)
@@ -157,7 +165,8 @@ class Consumer:
         store.send_jobs(pipeline)
 
     def on_attempt_failed(self) -> None:
-        """Note that a blocking command has found no leader, so it may time out without a try."""
+        """Note that an attempt of a blocking command got no answer. An empty reply may then mean
+        that the command timed out without ever running."""
         self._has_failed = True
 
     def _finish(self, reply: Result) -> None:

@@ -16,11 +16,13 @@ from engine.redis.replies import NULL_ARRAY, OK, CommandError, Reply, encode_rep
 from engine.verify.history import Operation
 
 NO_GROUP, BUSY_GROUP = CommandError("NOGROUP"), CommandError("BUSYGROUP")
-"""Errors without their text."""
+"""The Redis errors NOGROUP and BUSYGROUP. They have only the error code, because the model does not
+compare messages."""
 
 
 class _Group(Record):
-    """Number of delivered entries, and the pending ones in order, each with its consumer."""
+    """State of a consumer group: the number of entries delivered so far, and the unacknowledged
+    entries in order, each with its consumer."""
 
     delivered: int = 0
     pending: tuple[tuple[int, bytes], ...] = ()

@@ -20,7 +20,8 @@ GROUP_MUTANTS = MutantTable()
 
 @GROUP_MUTANTS.patch(Executor, "_propose")
 def entry_delivered_twice(original: Any, self: Executor, queue: ShardQueue, batch: Batch) -> Any:
-    """Deliver an entry before that is committed: for the next leader it is still new."""
+    """Deliver an entry to a consumer before the delivery is committed, so that the next leader
+    delivers it again."""
     for request in batch.taken:
         if {task[3][0][0] for task in request.tasks} == {b"XREADGROUP"}:
             self._answer([request])

@@ -23,7 +23,8 @@ Keys = dict[bytes, tuple[Any, bool]]
 
 
 class RedisModel:
-    """Model of the keys that share a hash tag, as described above."""
+    """Sequential model of the Redis keys that share a hash tag. Its state is the set of all
+    contents that are still possible, since keys may expire at any time."""
 
     initial: Hashable = frozenset({()})
 

@@ -24,14 +24,14 @@ MUTANTS, MOVE_MUTANTS = MutantTable(GROUP_MUTANTS), MutantTable()
 
 @MUTANTS.patch(Batch, "effects")
 def effects_without_guards(original: Any, self: Batch, **options: Any) -> Any:
-    """Apply effects although what their commands have read has changed."""
+    """Apply the writes of a batch even if the keys that its commands read have changed since."""
     operation, _, *others = original(self, **options)
     return operation, ((), ()), *others
 
 
 @MUTANTS.patch(Batch, "effects")
 def effects_without_sessions(original: Any, self: Batch, **options: Any) -> Any:
-    """Leave the replies out of the log, so that a repeated frame runs again."""
+    """Leave the replies out of the log, so that a retried request is executed again."""
     *before, _, messages, growth = original(self, **options)
     return *before, (), messages, growth
 
@@ -45,46 +45,53 @@ def pop_served_twice(original: Any, self: Executor, queue: ShardQueue, batch: Ba
 
 @MUTANTS.patch(ShardQueue, "holds_writes")
 def script_starved(*_: object) -> bool:
-    """Let other writes pass a slow script, however often they have made it start again."""
+    """Let other writes overtake a slow script, however often they have already forced it to
+    restart."""
     return False
 
 
 @MUTANTS.patch(Feeds, "add")
 def feed_skips_messages(original: Any, self: Feeds, request: Request, applied_index: int) -> Any:
-    """Continue a feed at the latest entry, instead of where the gateway has stopped."""
+    """Resume a gateway's feed of published messages at the latest entry, instead of where it
+    stopped."""
     request.sequence = request.sequence and applied_index + 1
     return original(self, request, applied_index)
 
 
 @MUTANTS.patch(Unconfirmed, "sweep")
 def silent_gateway_keeps_element(*_: object) -> dict[bytes, int]:
-    """Put back only what a gateway says that it has not passed on."""
+    """Never put back a popped element whose gateway has gone silent, but only those that a gateway
+    reports as undelivered."""
     return {}
 
 
 @MUTANTS.patch(Unconfirmed, "__init__")
 def new_leader_forgets_deliveries(original: Any, self: Unconfirmed, machine: Any) -> None:
-    """Watch only the pops that this leader has answered."""
+    """Track unconfirmed deliveries only for the pops that this leader has answered, not for those
+    of earlier leaders."""
     original(self, machine)
     self._sweeps.clear()
 
 
 @MUTANTS.patch(Job, "was_passed_on")
 def closed_client_counts_as_served(original: Any, self: Job) -> Any:
-    """Confirm a reply as soon as it is no longer waiting for its socket."""
+    """Confirm a popped element as delivered once its reply has left the queue, even if the client
+    had disconnected."""
     return None if original(self) is None else True
 
 
 @MUTANTS.patch(TaskSessions, "_owe")
 def idle_gateway_never_confirms(original: Any, self: Any, *arguments: Any) -> None:
-    """Leave each confirmation to the next frame, even if there is none."""
+    """Send the confirmation of a delivered element only along with the gateway's next request,
+    which may never come."""
     if arguments[2] is not None:
         original(self, *arguments)
 
 
 @MUTANTS.patch(Batch, "_put_back")
 def element_returns_twice(original: Any, *arguments: Any) -> None:
-    """Put an element back for the gateway and again for the leader."""
+    """Put an undelivered element back into its list twice, as if both the gateway and the leader
+    had asked for it."""
     original(*arguments)
     original(*arguments)
 
@@ -93,7 +100,7 @@ def element_returns_twice(original: Any, *arguments: Any) -> None:
 def rows_left_behind(
     original: Any, self: GroupState, shard: int, machine: KvStateMachine, since: int
 ) -> None:
-    """Take over the keys of a shard without the members of its containers."""
+    """Move the keys of a shard without the elements of its lists, hashes and other containers."""
     if shard in self.arriving:
         for key in machine.row_table.keys_between(FIRST_CONTAINER, b"\xff" * 9):
             machine.row_table.remove(key)

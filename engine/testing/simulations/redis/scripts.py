@@ -1,4 +1,5 @@
-"""Stand-in for the Lua process, whose scripts take simulated time, and the executor that uses it.
+"""Simulated replacement for the Lua process, in which scripts take virtual time, and an executor of
+Redis commands that uses it.
 
 The text of a script is [pause, [command, …]] in msgpack. It pauses after each command, so that
 other writes can change what it has read. Its reply is the replies of the commands.
@@ -32,7 +33,8 @@ SWEEP_INTERVAL: Nanos = 50 * MILLISECOND
 
 
 class SimulatedLua(LuaProcess):
-    """Runs one script at a time."""
+    """Replacement for the Lua process. It runs one script at a time, which is a list of commands
+    with a pause after each."""
 
     def __init__(self, clock: Callable[[], Nanos], counters: Counter[str]) -> None:
         super().__init__()
@@ -69,8 +71,11 @@ def wall_clock_ms(cluster: Cluster) -> int:
 
 
 class SimulatedExecutor(Executor):
-    """Production executor with simulated scripts. It soon gives up on a silent gateway, and tells
-    the cluster's `on_undo` of each pop that it tries to undo."""
+    """The production executor of Redis commands, with simulated scripts.
+
+    It waits only briefly for a gateway to confirm a popped element. It reports each pop that it
+    tries to undo to the cluster's `on_undo`.
+    """
 
     def __init__(self, cluster: Any, handler: KvRequestHandler) -> None:
         super().__init__(handler)

@@ -1,7 +1,8 @@
 """Simulated gateway: the production forwarder, task senders and message feeds, without sockets.
 
-A real gateway is part of a replica, and knows what that one knows. This one is a process of its
-own, so that all its frames cross the network, and it looks into a running replica of its group.
+A real gateway runs inside a replica and reads that replica's state directly. The simulated one is a
+separate process, so that all its requests cross the faulty network. It reads the state of some
+running replica of its group instead.
 """
 
 from __future__ import annotations
@@ -26,7 +27,8 @@ from engine.testing.simulator.mutation import Patch, apply_patches
 
 
 class _Dialer:
-    """Stand-in for a `ReconnectingDialer`. Whichever is polled first has the events of all."""
+    """Replacement for `ReconnectingDialer` that uses the simulated network. All dialers of a
+    gateway share one list of events, which the first `poll` returns."""
 
     wake_at = None
 
@@ -50,9 +52,12 @@ class _Dialer:
 
 
 class SimulatedGateway:
-    """Core of a gateway process, and the replica as its `store` sees it. `on_returned` gets the
-    pipelines whose jobs are no longer in flight. A client's `on_attempt_failed` learns of each
-    frame of a blocking command that has no answer."""
+    """Simulated process that forwards Redis commands to the store. It also plays the role of the
+    replica for its `StoreAccess`.
+
+    `on_returned` is called with each pipeline whose commands are no longer in flight. A client's
+    `on_attempt_failed` is called for each attempt of a blocking command that gets no answer.
+    """
 
     sockets = SimpleNamespace(
         watch=lambda dialer: None, unwatch=lambda dialer: None, needs_poll=lambda dialer: True
@@ -69,12 +74,13 @@ class SimulatedGateway:
         self.dialed: list[str] = []
         self.connected: set[str] = set()
         self._actions: list[Callable[[], None]] = []
-        # Not `os` itself: finalizers call `urandom` too, whenever garbage is collected.
+        # Patch the name `os` in single modules, and not `os.urandom` itself. Finalizers call that
+        # function at unpredictable times, which would make the run irreproducible.
         random_os = SimpleNamespace(urandom=group.queue.rng.randbytes)
         self._patches = (
             Patch(cast("type", request_buffers), "os", lambda _: random_os),
             Patch(cast("type", task_sessions), "os", lambda _: random_os),
-            # So a client that does not read looks to the leader like a gateway that has died.
+            # Without renewals, a client that does not read looks to the leader like a dead gateway.
             Patch(cast("type", task_sessions), "RENEW_AFTER", lambda _: NEVER),
             Patch(cast("type", group_connections), "ReconnectingDialer", lambda _: self._dial),
         )

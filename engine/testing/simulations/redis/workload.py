@@ -1,12 +1,13 @@
 """Redis clients of simulated gateways, and the checks of what they observe.
 
-R1 the operations on the keys of each hash tag are linearizable (`engine.verify`) · R2 an element
-whose push was acknowledged reaches a client or is in a list, unless a script that pops has an
-unknown outcome; it is never in the lists twice, reaches a second client only if it was put back,
-and is not put back without a fault · R3 between two reports of a gap, a subscriber receives each
-acknowledged message exactly once · R4 a command fails only for want of a leader or of a session ·
-R5 once all faults have ended every command gets its reply, also a slow script whose key is in
-constant use.
+* R1: The operations on the keys of each hash tag are linearizable (`engine.verify`).
+* R2: An element whose push was acknowledged reaches a client or is still in a list, unless a script
+  that pops has an unknown outcome. It is never in the lists twice. It reaches a second client only
+  if it was put back, and it is not put back without a fault.
+* R3: Between two reports of a gap, a subscriber receives each acknowledged message exactly once.
+* R4: A command fails only if there is no leader or its session has expired.
+* R5: Once all faults have ended, every command gets its reply, even a slow script whose key is in
+  constant use.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ from engine.testing.simulator.runner import InvariantViolation
 from engine.verify.history import History
 
 REDIS_SEEDS = 4
-"""Distance between the seeds that have Redis traffic."""
+"""One in this many seeds has Redis traffic."""
 POLL_INTERVAL: Nanos = 20 * MILLISECOND
 GATEWAYS, CLIENTS = 2, 5
 
@@ -70,17 +71,23 @@ OPERATIONS = {
     "lists": ("LRANGE a 0 -1; LRANGE b 0 -1", "RPUSH b many", *_QUEUE, *_KEYS),
     "jobs": ("LRANGE a 0 -1; LRANGE b 0 -1", *_QUEUE),
 }
-"""Operations on the keys `a` and `b` of each hash tag; the first one reads both. Several commands
-are a transaction or a script, and a plain command bypasses the executor. Elements of "jobs" vanish
-only by a pop."""
+"""Templates of the operations on the keys `a` and `b`, by hash tag. The first operation of each tag
+reads both keys.
+
+Commands that are separated by ";" form a transaction, or a script after the word "script". A
+command after "plain" bypasses the executor. Elements of the lists with the tag "jobs" are removed
+only by pops.
+"""
 READS = (b"GET", b"HGETALL", b"LRANGE")
 POPS = (b"LPOP", b"BLPOP")
 READS_REPLY, CLOSES, STALLS = range(3)
-"""Behaviours of a client at the reply to a pop."""
+"""What a simulated client does when the reply to its pop is ready: read it, disconnect, or stop
+reading."""
 _RETURN_TIME: Nanos = 3 * SWEEPS_MAX * SWEEP_INTERVAL
-"""Time within which a settled store puts an element back."""
+"""Time within which a store without faults puts an undelivered element back into its list."""
 _MANY_FIELDS = [b"%d" % (number // 2) for number in range(80)]
-"""More fields than are packed, or removed together with their key; with their values."""
+"""Fields and values for a hash that is too large to be stored packed, or to be removed in one step
+together with its key."""
 _TOKEN = re.compile(rb"<\d+>")
 _NOTHING = encode_reply(NULL_ARRAY, False)
 _SESSION_EXPIRED = encode_error(store_error((SESSION_EXPIRED,)))
@@ -93,7 +100,8 @@ def has_redis_traffic(seed: int) -> bool:
 
 
 class RedisTraffic:
-    """Gateways and clients of a store with these groups. They start when all groups are ready."""
+    """The simulated Redis gateways and clients of a store, and the checks of their results. They
+    start once all `groups` are ready."""
 
     def __init__(self, groups: Sequence[StoreGroup], *, is_sharded: bool) -> None:
         self._groups, self._is_sharded, self.cluster = groups, is_sharded, groups[0]
@@ -107,7 +115,9 @@ class RedisTraffic:
         self._pushed: set[bytes] = set()
         self._popped, self._returned = Counter[bytes](), Counter[bytes]()
         self._may_lose = bool(self.cluster.plan.get("session_timeout"))
-        """Set if a script may have popped, or if a session can expire before its pops return."""
+        """True if a pushed element may legitimately be missing at the end: a script with an unknown
+        outcome may have popped it, or a session may expire before its undelivered pops are put
+        back."""
         self.published: dict[bytes, Nanos] = {}
         """Acknowledged messages, each with the time of its request."""
         for group in groups:
@@ -147,8 +157,8 @@ class RedisTraffic:
         self.counters["elements returned"] += 1
 
     def on_reply(self, tag: str, commands: Commands, reply: bytes | None, called_at: Nanos) -> None:
-        """Record an operation whose reply a client has read, or None for a script that may have
-        run."""
+        """Record the pushes, pops and messages of a finished operation, and check that no element
+        is duplicated. `reply` is None for a script whose outcome is unknown."""
         is_pop = commands[0][0] in POPS
         if reply is None:
             self._may_lose |= is_pop and tag == "jobs"
@@ -167,8 +177,10 @@ class RedisTraffic:
             self.counters["elements popped"] += 1
 
     def check_liveness(self, wait_until: Wait) -> None:
-        """Check R5, and R2 and R3 at the end, in a store that has settled."""
-        if not self.clients:  # a lost member keeps the format level down
+        """After the faults, check that all commands get replies (R5), that no pushed element is
+        lost (R2), and that subscribers have all messages (R3)."""
+        # The clients never start if a lost member keeps the store at an old format level.
+        if not self.clients:
             return
         wait_until("all Redis commands have replies", self._all_idle)
         if self._consumers is not None:
@@ -203,7 +215,8 @@ class RedisTraffic:
         self._complete(client, "jobs", "LPOP a", wait_until)
 
     def _pop_in_settled_store(self, client: RedisClient, wait_until: Wait) -> None:
-        """Pop for a client that stalls and for one that reads, and let the leader decide."""
+        """Pop one element for a client that stalls and one for a client that reads its reply. In a
+        seed without faults, check that the second element is not put back."""
         for behaviour in STALLS, READS_REPLY:
             self._complete(client, "jobs", "RPUSH a token", wait_until)
             self._complete(client, "jobs", "LPOP a", wait_until, behaviour)
@@ -233,14 +246,15 @@ class RedisTraffic:
         return not any(client.commands for client in self.clients)
 
     def check_history(self) -> None:
-        """Check R1."""
+        """Check that the Redis commands, including those of consumer groups, are linearizable (R1
+        and G1)."""
         check_linearizability(self.history, self.counters, RedisModel(), "R1")
         if self._consumers is not None:
             self._consumers.check_history()
 
 
 def _on_returned(pipeline: Pipeline) -> None:
-    """Send a job again that a full batch has not run."""
+    """Resend the commands of a pipeline that the store did not run because its batch was full."""
     if pipeline.unsent:
         gateway = cast("RedisClient", pipeline.client).gateway
         gateway.process.cluster.counters["jobs sent again"] += 1
@@ -255,7 +269,7 @@ class _Connection:
 
 
 class RedisClient:
-    """Connection to a gateway, which sends one operation after the other."""
+    """Simulated Redis client that sends random operations through a gateway, one at a time."""
 
     def __init__(self, traffic: RedisTraffic, number: int, gateway: SimulatedGateway) -> None:
         self._traffic, self._queue, self.gateway = traffic, traffic.queue, gateway
@@ -299,12 +313,14 @@ class RedisClient:
             self.gateway.call(partial(self._send_job, pause if text != operation else None))
 
     def repeat(self, operation: str, other: RedisClient) -> None:
-        """Repeat an operation on the counters until another client has its reply."""
+        """Send an operation on the keys with the tag "counters" again and again, until the client
+        `other` has its reply."""
         self._repeated = operation, other
         self.submit("counters", operation)
 
     def _expand(self, tag: str, word: str) -> list[bytes]:
-        """Return the words for a word of `OPERATIONS`."""
+        """Return the command arguments for one word of an operation's template, such as a key for
+        "a" or a unique value for "token"."""
         traffic, rng = self._traffic, self._queue.rng
         match word:
             case "a" | "b":
@@ -368,7 +384,8 @@ class RedisClient:
     # --- results ---------------------------------------------------------------------------------
 
     def on_attempt_failed(self) -> None:
-        """Record a blocking command that may have run; the gateway sends it again, or ends it."""
+        """Record that an attempt of a blocking command has an unknown outcome. The gateway will
+        retry the command or end it."""
         history, self._has_failed = self._traffic.history, True
         self._traffic.counters["waits interrupted"] += 1
         history.abandon(self.name)
@@ -405,7 +422,8 @@ class RedisClient:
 
 
 class Subscriber:
-    """Receives all messages that arrive at a gateway, and checks R3."""
+    """Receives all published messages at a gateway, and checks that each arrives exactly once
+    unless a gap is reported (R3)."""
 
     def __init__(self, traffic: RedisTraffic, gateway: SimulatedGateway) -> None:
         self._traffic, self._gateway, store = traffic, gateway, gateway.store

@@ -1,6 +1,11 @@
 """Simulation of a sharded store: several groups of replicas that exchange shards.
 
-`simulation` has the groups, the controllers and the changes of the configuration, `simulated_group`
-the replicas, `workload` the clients and watchers, `invariants` the checks, and `mutants` known
-bugs.
+The store is the counterpart of the `shardctrler` and `shardkv` labs in MIT's 6.824.
+
+* `simulation`: the whole store, and the changes of its configuration.
+* `simulated_group`, `simulated_controller`: the replicas of a group, and of the shard controller.
+* `workload`: the clients and watchers.
+* `misplaced_parts`: operators' mistakes, such as starting a group with empty disks.
+* `invariants`: the checks.
+* `mutants`: known bugs that the simulation must find.
 """

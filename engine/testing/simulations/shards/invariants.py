@@ -2,17 +2,21 @@
 
 A record is updated when a group applies an entry for the first time on any of its replicas.
 
-1 replicas of a group that applied the same entries have the same state · 2 at most one group serves
-a shard · 3 the revisions of a shard only increase, whichever group serves it · 4 a write is applied
-once, at the acknowledged revision · 5 a write that was reported as failed is never applied · 6
-watchers receive every change once, and the changes of a shard in order · 7 a lease lasts for its
-TTL after the last keep-alive request, and its id is unique · 8 the operations on each key are
-linearizable (`engine.verify`) · 9 keys that are only written together are equal in every read · 10
-once all faults have ended, every group serves the shards that it owns and keeps no others, and
-every client gets its responses · 11 a new group with the number of another one adopts no
-configuration and serves no shard · 12 groups adopt only the configurations of their own controller
-· 13 while the target of a move is down, a new client reaches the shard, and the move can be called
-off or replaced by another.
+1. Replicas of a group that applied the same entries have the same state.
+2. At most one group serves a shard.
+3. The revisions of a shard only increase, whichever group serves it.
+4. A write is applied once, at the acknowledged revision.
+5. A write that was reported as failed is never applied.
+6. Watchers receive every change once, and the changes of a shard in order.
+7. A lease lasts for its TTL after the last keep-alive request, and its ID is unique.
+8. The operations on each key are linearizable (`engine.verify`).
+9. Keys that are only written together are equal in every read.
+10. Once all faults have ended, every group serves the shards that it owns and keeps no others,
+    and every client gets its responses.
+11. A new group with the number of another one adopts no configuration and serves no shard.
+12. Groups adopt only the configurations of their own controller.
+13. While the target of a move is down, a new client reaches the shard, and the move can be called
+    off or replaced by another.
 """
 
 from __future__ import annotations
@@ -90,13 +94,18 @@ class ShardInvariantChecker(WriteChecker):
                 record.revision, record.group, record.holder = store.revision, group, group
 
     def check_fingerprint(self, name: str, group: int, index: int, actual: tuple[Any, ...]) -> None:
-        """Check invariant 1."""
+        """Check that a replica's state after an entry equals that of the other replicas of its
+        group (invariant 1)."""
         expected = self._fingerprints[group][index]
         if actual != expected:
             raise InvariantViolation(f"1: {name} has {actual} at entry {index}, others {expected}")
 
     def _check_place(self, group: int, state: GroupState) -> None:
-        """Check invariants 11 and 12; the `group` of an impostor is negative."""
+        """Check that a group has adopted only configurations of its own controller (invariant 12).
+
+        A negative `group` is a new group that was started under another group's number. It must
+        stay empty (invariant 11).
+        """
         number = state.configuration.number
         if group < 0:
             if not state.is_empty:
@@ -109,7 +118,8 @@ class ShardInvariantChecker(WriteChecker):
             self.registries[group] = state.registry
 
     def _on_group_changed(self, group: int, state: GroupState) -> None:
-        """Check invariants 2 and 3, and record the changes."""
+        """Check that no other group serves this group's shards, and that their revisions have not
+        decreased (invariants 2 and 3). Record their new changes."""
         for shard, record in enumerate(self.shards):
             served = state.serving.get(shard)
             if served is None:
@@ -215,7 +225,8 @@ def fingerprint(store: KvStateMachine, state: GroupState | None) -> tuple[Any, .
 
 
 def _machine(machine: KvStateMachine) -> tuple[int, ...]:
-    """Return figures of a shard, without its time: reads advance it on single replicas."""
+    """Return a fingerprint of one shard's state. It leaves out the shard's time, which reads
+    advance on individual replicas."""
     return (
         machine.digest,
         machine.revision,

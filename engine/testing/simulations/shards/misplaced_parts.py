@@ -1,7 +1,9 @@
-"""Faults of operators in a simulated sharded store: parts that run in the place of others.
+"""Operators' mistakes in a simulated sharded store: a wrong group or controller runs in place of
+the right one.
 
-Each lasts for a while, and then the right part is back. The faults concern only groups that
-have been admitted, since nothing tells a wrong part from the right one before.
+Each fault lasts for a while, and then the right group or controller is back. Only groups that the
+controller has already admitted are affected, because until then nothing distinguishes a wrong one
+from the right one.
 """
 
 from __future__ import annotations
@@ -31,12 +33,14 @@ FAULTS = {"empty_group": (0, 1), "foreign_group": (0, 0, 4), "lost_controller": 
 DURATION_MAX: Nanos = SECOND
 FOREIGN = "foreign"
 FORKED_GROUP = 99
-"""Group that only the configurations of a wrong controller have."""
+"""Number of a made-up group that appears only in the configurations of a wrong controller, so that
+they differ from the real ones."""
 
 
 class ForeignGroup:
-    """Core of a group of another store, which has adopted more configurations than ours and so
-    reports each move to it as abandoned."""
+    """Simulated group that belongs to another store. It has adopted more configurations than the
+    store under test, so if it answers a question about a shard move, it reports the move as
+    abandoned."""
 
     def __init__(self) -> None:
         self._state = state = GroupState(GROUP, 1, 1)
@@ -62,8 +66,8 @@ class ForeignGroup:
 
 
 class OperatedStore(ClientHost):
-    """Base class of the simulation, with the parts of the store and the faults that misplace
-    them."""
+    """Base class of the sharded simulation. It holds the groups and controllers, and injects the
+    faults that replace one of them by a wrong one."""
 
     groups: dict[int, ShardGroup]
     controllers: list[SimulatedController]
@@ -71,11 +75,12 @@ class OperatedStore(ClientHost):
     faults_end_at: Nanos
 
     def publish(self, configuration: ShardConfiguration) -> None:
-        """Add a configuration unless it is the newest."""
+        """Add a configuration to the controller, unless it is already the newest one."""
         raise NotImplementedError
 
     def request_sharding(self, group: ShardGroup) -> bool:
-        """Request that a store becomes its group; return whether it is."""
+        """Ask a group's leader to convert its plain store into a group of the sharded store. Return
+        whether the conversion is already done."""
         raise NotImplementedError
 
     @property
@@ -83,7 +88,8 @@ class OperatedStore(ClientHost):
         return self.controller_log.configurations[-1]
 
     def schedule_misplaced_parts(self) -> None:
-        """Add these faults to the plan, unless it has no faults at all, and schedule them."""
+        """Draw how many empty groups, foreign groups and lost controllers this seed has, and
+        schedule them. A seed without faults gets none."""
         rng, plan = self.queue.rng, self.plan
         for name, counts in FAULTS.items():
             plan[name] = 0 if self.counters["no faults"] else rng.choice(counts)
@@ -115,8 +121,8 @@ class OperatedStore(ClientHost):
             self.queue.schedule(DURATION_MAX // 10, self._convert, empty)
 
     def _use_foreign_group(self) -> None:
-        """Let a group of another store answer other groups in the place of one that gets a
-        shard."""
+        """Assign a shard to a random group, while that group's peer address leads to a group of
+        another store."""
         rng, registries = self.queue.rng, self.invariants.registries
         number = rng.choice(sorted(self.groups))
         is_known = all(n in registries and registries[n].identity_of(number) for n in self.groups)
@@ -139,8 +145,12 @@ class OperatedStore(ClientHost):
     # --- the controller --------------------------------------------------------------------------
 
     def _lose_controller(self) -> None:
-        """Replace the controller by an empty one, by that of another store with the same
-        configurations, or by an old copy. The last two go on with other configurations."""
+        """Replace the controller for a while by a wrong one.
+
+        It is empty, or belongs to another store with the same configurations so far, or is an old
+        copy of the right one. The last two then publish configurations that the right controller
+        never had.
+        """
         registries = self.invariants.registries
         if self.faults_ended or not registries:
             return
@@ -148,7 +158,7 @@ class OperatedStore(ClientHost):
         kind = rng.choice(("empty", "foreign", "foreign", "old", "old"))
         wrong = ControllerLog(rng.randbytes)
         wrong.audience = {registry.groups[number] for number, registry in registries.items()}
-        # An old copy cannot be told from the controller before a group is ahead of it.
+        # Groups can recognise an old copy of the controller only if they are ahead of it.
         adopted = min(self.invariants.adopted[number] for number in registries)
         shared = len(true) if kind == "foreign" else adopted
         if kind != "empty" and shared > 0:

@@ -138,7 +138,7 @@ def number_used_twice(original: Any, *arguments: Any) -> bool:
 
 @MUTANTS.patch(Conversion, "on_request")
 def first_group_without_consent(original: Any, self: Conversion, *arguments: Any) -> None:
-    """Let any store take all shards, as the first group, without asking the controller."""
+    """Let any store become the first group and take all shards, without asking the controller."""
     original(self, *arguments)
     self.on_message(Admission(""))
 
@@ -183,12 +183,14 @@ def called_off_after_handover(original: Any, self: GroupState, shard: int, since
 
 @MUTANTS.patch(GroupDirectory, "search")
 def client_asks_only_the_owner(original: Any, *arguments: Any) -> None:
-    """Wait for the owner of a shard, though another group serves it."""
+    """Make clients wait for the configured owner of a shard, even while another group still serves
+    it."""
 
 
 @MUTANTS.patch(ShardFetch, "try_next_server")
 def fetch_waits_for_stopped_group(original: Any, self: ShardFetch) -> None:
-    """Ask the last owner of a shard for ever, though it is down and never got the shard."""
+    """Keep asking a shard's previous owner for it, even though that group is down and never
+    received the shard."""
     original(self)
     self.failures = 0
 
@@ -265,7 +267,8 @@ def _digest_ignored(original: Any, self: GroupState, command: LoadShard) -> None
 def groups_wait_for_each_other(
     original: Any, self: ShardMover, link: Link, request: FetchShard
 ) -> None:
-    """Hand over no shard while shards of this group's own are arriving."""
+    """Refuse to hand over any shard while this group is still receiving one, so that two groups can
+    deadlock."""
     if self._state.arriving:
         self._refuse(link, request, WAIT)
     else:

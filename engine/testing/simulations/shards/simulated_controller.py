@@ -26,7 +26,8 @@ class ControllerLog:
         self.entries: list[bytes] = []
         self.configurations: list[ShardConfiguration] = []
         self.audience: set[str] | None = None
-        """Identities of the only groups that reach this controller, if not all do."""
+        """Identities of the groups whose requests for admission this controller answers; None for
+        all groups."""
 
     def append(self, *writes: commands.Command) -> None:
         """Commit an entry."""
@@ -51,7 +52,7 @@ class SimulatedController:
         self.replace_log(log)
 
     def replace_log(self, log: ControllerLog) -> None:
-        """Continue with another disk."""
+        """Restart this controller replica from another log, as if its disk had been swapped."""
         self.log, self._applied, self._machine = log, 0, KvStateMachine(GROUP)
         self.store = ControllerStore(self._machine, log.random_bytes)
         self.catch_up()

@@ -51,7 +51,7 @@ class CheckedShardHandler(ShardRequestHandler):
 
 
 class ShardNode(KvNode):
-    """Run of a replica of a group."""
+    """One simulated process of a replica in a sharded store, from its start until it is killed."""
 
     cluster: ShardGroup  # type: ignore[assignment]
     handler: CheckedShardHandler  # type: ignore[assignment]
@@ -73,10 +73,12 @@ class ShardGroup(StoreGroup):
     node_class = ShardNode
     fault_period: Nanos = 3 * SECOND
     faults: Mapping[str, Sequence[object]] = {"term_length": (0, SECOND // 2, SECOND)}
-    """Faults that a group draws for itself; it has the others from its host's plan."""
+    """Faults whose rates each group draws for itself. It takes all other rates from the plan of the
+    whole simulation."""
 
     def __init__(self, host: ShardHost, number: int, *, is_impostor: bool = False) -> None:
-        """Create a group. An impostor is a new one with the number of another."""
+        """Create the group with this number. With `is_impostor`, it is an empty group that claims
+        the number of an existing one."""
         self.host, self.number, self.store_checker = host, number, host.invariants
         self.label = -number if is_impostor else number
         """Number by which the invariant checker tells the group from all others."""
@@ -112,7 +114,7 @@ class ShardGroup(StoreGroup):
             self.start_node(name)
 
     def start_clients(self) -> None:
-        """Start no clients: they belong to the host."""
+        """Do nothing: the clients belong to the whole sharded store, not to one group."""
 
     def shard_leader(self) -> ShardNode | None:
         """Return the replica that leads this group."""

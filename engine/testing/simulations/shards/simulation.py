@@ -45,7 +45,8 @@ LIVENESS_TIMEOUT: Nanos = 10 * SECOND
 the longest lease."""
 POLL_INTERVAL: Nanos = 20 * MILLISECOND
 LOSS_SHARE, LOSS = 0.5, 0.03
-"""Share of the seeds with faults that lose at least this share of all messages."""
+"""In the share `LOSS_SHARE` of the seeds with faults, the rate of message loss is raised to at
+least `LOSS`."""
 
 SHAPE: Mapping[str, Sequence[object]] = {
     **KV_SHAPE,
@@ -141,7 +142,8 @@ class ShardedCluster(OperatedStore):
         return leader is not None and leader.handler.group_state is not None
 
     def _enable_sharding(self) -> None:
-        """Request the change of each group until it is done."""
+        """Ask each group to convert its plain store into a group of the sharded store, and retry
+        until all have. Start the clients once group 1 has."""
         are_done = [self.request_sharding(group) for group in self.groups.values()]
         if not self.clients and are_done[0]:
             self._start_clients()
@@ -186,8 +188,12 @@ class ShardedCluster(OperatedStore):
         self.publish(following)
 
     def _call_off(self) -> ShardConfiguration:
-        """Return the configuration that leaves each shard where it was last served. It may have
-        been handed over since, as between an operator's look at the groups and the change."""
+        """Return a configuration that cancels all moves, by assigning each shard to the group that
+        served it last.
+
+        That group may have handed the shard over since, as can happen between an operator's look at
+        the groups and the change.
+        """
         holders = {n: one.holder for n, one in enumerate(self.invariants.shards) if one.holder}
         endpoints = {number: group.endpoints for number, group in self.groups.items()}
         return return_shards(self.newest, holders, endpoints)
@@ -229,7 +235,8 @@ class ShardedCluster(OperatedStore):
             self.redis.check_history()
 
     def _check_liveness(self) -> None:
-        """Check invariant 10, and the final content of the store."""
+        """Check that after the faults all groups settle and all requests get responses (invariant
+        10). Then check the final content of the store."""
         self._wait_until("all groups have settled", self._has_settled)
         self._wait_until("all requests have responses", self._all_idle)
         first = self.clients[0]
@@ -250,7 +257,8 @@ class ShardedCluster(OperatedStore):
         self.counters["liveness checked"] += 1
 
     def _check_move_to_stopped_group(self) -> None:
-        """Check invariant 13."""
+        """Move a shard to a group that is down. Check that a new client still reaches the shard,
+        and that the move can be called off or redirected (invariant 13)."""
         self._deadline = self.queue.now + LIVENESS_TIMEOUT
         rng, key = self.queue.rng, b"key 0"
         shard = shard_of(key, self.plan["shards"])

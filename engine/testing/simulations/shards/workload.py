@@ -42,7 +42,8 @@ class ShardRequest(Record):
 
 
 class ClientHost(ShardHost):
-    """Base class of the simulation, with the records of the clients."""
+    """Base class of the sharded simulation. It declares the history in which clients record their
+    operations."""
 
     history: History
     faults_ended: bool
@@ -60,7 +61,8 @@ class ShardClient:
         self.pending: PendingRequest | None = None
         self.called_at: Nanos = 0
         self._lease: tuple[int, bytes] | None = None
-        """Lease of this client, and the key in whose shard it is."""
+        """ID of this client's lease, and a key of the shard in which it was granted; None if it has
+        no lease."""
         self._last_seen: dict[bytes, bytes | None] = {}
         self._token_count = 0
         self.process = cluster.start(self.name, "client", self.core)
@@ -123,7 +125,8 @@ class ShardClient:
         return ShardRequest("cas", request, name, (expected, token), (token,))
 
     def _choose_twins(self) -> ShardRequest:
-        """Write both twins, or read them."""
+        """Return a transaction that reads both keys of `TWINS`, or one that writes the same value
+        to both."""
         if self.rng.random() < 0.5:
             reads = [commands.get(key) for key in TWINS]
             return ShardRequest("read twins", operations.txn([], reads))
@@ -209,7 +212,7 @@ class ShardClient:
             self.check_range(result)
 
     def check_range(self, page: operations.Page) -> None:
-        """Check that each row of a range was written like this."""
+        """Check that each row of a range read matches a write that its shard has applied."""
         for row in page.found:
             record = self.cluster.invariants.shards[self._shard_of(row.key)]
             expected = (row.modified, row.key, False, row.value, row.created, row.version)
