@@ -45,7 +45,8 @@ def is_append_only(operations: Sequence[Operation]) -> bool:
 
 
 def find_order(operations: Sequence[Operation]) -> list[int] | None:
-    """Return an order of operations, by position, in which one copy gives these answers, or None.
+    """Return the positions of the operations in an order that explains all their results, or None
+    if there is no such order.
 
     `is_append_only` must hold. Writes of unknown outcome that had no visible effect are left out.
     """

@@ -45,13 +45,13 @@ __all__ = [
 REQUIRED = ("client", "op", "key", "args", "call", "outcome")
 """Fields that each line of a history file must have."""
 FIELDS = (*REQUIRED, "return", "result")
-"""Fields that a line may have."""
+"""All fields that a line of a history file may have."""
 OUTCOMES = ("ok", "fail", "unknown")
-"""Values of the field `outcome`."""
+"""Allowed values of the field `outcome` in a history file."""
 TIME_MAX = (1 << 63) - 1
-"""Latest valid time, in nanoseconds."""
+"""Largest value that `call` and `return` may have in a history file, in nanoseconds."""
 LINE_BYTES_MAX = 64 << 20
-"""Limit of a line in the file of a history or a trace."""
+"""Maximum length of a line in a history file or a trace file, in bytes."""
 
 
 class Operation(Record):
@@ -125,7 +125,8 @@ class History:
 
 
 OperationCheck = Callable[[Operation], str]
-"""Returns why an operation is invalid for a model, or ""."""
+"""Function that returns the reason why an operation is invalid for a model, or "" if it is
+valid."""
 
 
 def read_history(
@@ -173,7 +174,8 @@ def operation_args(operation: Operation) -> list[Any]:
 
 
 def _parse_line(line: str | bytes, position: str) -> Operation | None:
-    """Parse a line that the kernel does not accept, or raise UsageError with the reason."""
+    """Parse a line that the fast compiled parser has declined. Return None for an empty line or a
+    failed operation, and raise UsageError for an invalid one."""
     if (row := parse_row(line, position)) is None:
         return None
     check_row(row, position)
@@ -206,8 +208,12 @@ def parse_row(line: str | bytes, position: str) -> dict[str, Any] | None:
 
 
 def check_row(row: dict[str, Any], position: str, *, any_values: bool = False) -> None:
-    """Raise UsageError if a result of `parse_row` is not a valid operation. With `any_values`, its
-    arguments and result may be any JSON."""
+    """Raise UsageError unless `row`, a line of a history file as `parse_row` returns it, is a valid
+    operation.
+
+    The message begins with `position`. With `any_values`, the arguments and the result may be any
+    JSON values.
+    """
     if any_values:
         row = {**row, "result": None} | ({"args": []} if type(row.get("args")) is list else {})
     if problem := _line_problem(row):

@@ -40,10 +40,14 @@ __all__ = [
 
 
 CONFIGURATIONS_MAX = 1_000_000
-"""Default limit of configurations for one key. Operations of unknown outcome need many, because
-each may have happened or not."""
+"""Default limit on the number of configurations that the search stores for one key.
+
+A configuration is a set of operations that have been put in order, with the state after them.
+Operations of unknown outcome need many, because each may have happened or not.
+"""
 FIRST_TRIES_PER_OPERATION = 200
-"""Under a time limit, a key that needs more steps is postponed until the others are checked."""
+"""Search steps per operation that a key gets at first, if the check has a time limit. A key that
+needs more is postponed until the other keys are checked."""
 
 
 class SearchLimitReached(Exception):
@@ -69,17 +73,20 @@ class Model(Protocol):
     def step(self, state: Any, operation: Operation) -> tuple[bool, Hashable]:
         """Return whether the operation's result is right in this state, and the state after it.
 
-        Any result is right if `operation.returned` is None. A model may also have
-        `decide(operations)`, which returns the verdict on a key and an order of positions that
-        explains it, or None if only a search can decide.
+        Any result is right if `operation.returned` is None.
+
+        A model may also have a method `decide(operations)`, to avoid the search. It returns the
+        verdict on a key together with an order of positions that explains it, or None if a search
+        is needed.
         """
 
 
 class Limits(Record):
-    """Limits of the search: steps and configurations for each key, seconds for all keys; None is no
-    limit.
+    """Limits of the linearizability search. None means no limit.
 
-    A configuration takes 48 bytes of memory or more.
+    `tries` limits the search steps for each key, and `configurations` the partial results that are
+    stored for it, each of which takes 48 bytes or more. `seconds` limits the time for all keys
+    together.
     """
 
     tries: int | None = None
@@ -98,9 +105,12 @@ class KeyResult(Record):
     limit that was reached. `tries` and `configurations` count the work of the search.
 
     Each of the `orders` lists positions in `operations`. A linearizable key has one order, which
-    explains all operations. With `explain`, a violation has the longest legal order that contains
-    each operation, longest first and without duplicates. `longest` then maps an operation's
-    position to that of its order, and lacks operations that are in no legal order.
+    explains all operations.
+
+    If a key is not linearizable and was checked with `explain`, `orders` has partial orders
+    instead: for each operation, the longest legal one that contains it. They are sorted longest
+    first, without duplicates. `longest` maps an operation's position to the index of its order, and
+    omits operations that are in no legal order.
     """
 
     key: str
@@ -116,8 +126,8 @@ class KeyResult(Record):
 def find_nonlinearizable_key(operations: Iterable[Operation], model: Model) -> str | None:
     """Return the first key whose history is not linearizable, or None.
 
-    Raises SearchLimitReached if there is none, but the search of a key needs more than
-    `CONFIGURATIONS_MAX`.
+    Raises SearchLimitReached if no such key was found, but the search for some key was given up
+    after `CONFIGURATIONS_MAX` configurations.
     """
     undecided = None
     for key, key_operations in group_by_key(operations).items():
@@ -185,7 +195,8 @@ def overall_verdict(judged: Iterable[KeyResult]) -> str:
 
 
 def blocked_operations(operations: Sequence[Operation], order: Iterable[int]) -> list[int]:
-    """Return the positions of the operations of which one must come next after `order`.
+    """Return the positions of the candidates for the next operation after the partial order
+    `order`.
 
     They are not in the order, have a known outcome, and were called before any other such operation
     returned.
@@ -207,7 +218,8 @@ def _check_key(
     limits: tuple[int | None, int | None, float | None],
     explain: bool,
 ) -> KeyResult:
-    """Check one key. Histories may have very many small keys, so only the result is a record."""
+    """Check the operations on one key. `limits` may be a plain tuple, which is cheaper than a
+    `Limits` for histories with very many small keys."""
     decide = getattr(model, "decide", None)
     decided = decide(list(operations)) if decide is not None and not explain else None
     if decided is not None:

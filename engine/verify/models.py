@@ -70,7 +70,8 @@ IGNORED = ValueType(lambda value: True, "")
 
 
 class Signature(Record):
-    """Arguments and result of an operation; if they are `optional`, there may be no arguments."""
+    """Number and types of an operation's arguments, and the type of its result. With `optional`,
+    the arguments may be left out."""
 
     argument_count: int
     result: ValueType = IGNORED
@@ -79,7 +80,8 @@ class Signature(Record):
 
 
 class TableModel(Protocol):
-    """A model that the kernel can search without calling back."""
+    """A model whose operations can be encoded as a table, so that the compiled search needs no
+    calls into Python."""
 
     initial: Hashable
     signatures: ClassVar[dict[str, Signature]]
@@ -88,7 +90,8 @@ class TableModel(Protocol):
     def table(self, operations: tuple[Operation, ...]) -> TransitionTable: ...
 
     def validator(self) -> OperationCheck:
-        """Return a function like `problem` that is faster for many operations."""
+        """Return a function that checks an operation as `problem` does, but is faster for many
+        operations."""
         return histories.TypeCache(self.problem).problem
 
     def problem(self, operation: Operation) -> str:

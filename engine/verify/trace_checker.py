@@ -55,7 +55,8 @@ LEADER_MESSAGES = ("AppendEntries", "InstallSnapshot", "TimeoutNow")
 
 
 class TraceReport(Record):
-    """Violations found in the traces, and counts of what they contain; `lives` are starts."""
+    """The violations that were found in the traces of a group, and counts of what the traces
+    contain. `lives` is the number of times that a member was started."""
 
     violations: list[Violation]
     events: int

@@ -20,7 +20,8 @@ CONFIG_ENTRY = 2
 """Kind of an entry that holds a configuration."""
 
 Row = tuple[int, int, int, int, dict[str, Any]]
-"""Boot time of the machine, time of the event, file, line, and the event."""
+"""An event with its sort key: (boot time of the machine, time of the event, index of the file, line
+number, event)."""
 
 _EVENT_SHAPES: dict[str, dict[str, Any]] = {
     "life": {
@@ -67,7 +68,8 @@ def merge_traces(paths: Sequence[str]) -> Iterator[Row]:
 
 
 def _read_starts(path: str) -> Iterator[dict[str, Any]]:
-    """Return only the events in which a member starts; most lines need no second parse."""
+    """Yield only the events in which a member starts. Other lines are skipped without being parsed,
+    since the trace is read again anyway."""
     for line in _read_lines(path):
         row = _parse_event(line) if b'"life"' in line else ""
         if isinstance(row, dict) and row["event"] == "life":

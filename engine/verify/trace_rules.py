@@ -11,7 +11,7 @@ from engine.verify.trace_reader import CONFIG_ENTRY
 from engine.verify.trace_state import Config, ExpectedLog, Position, ReplicaState, split_appends
 
 VIOLATIONS_MAX = 100
-"""Violations after which the check stops."""
+"""Number of violations after which the check of a trace stops."""
 START_ENTRIES_MAX = 100_000_000
 """Limit of the log that a member starts with; the check needs about 250 bytes for each entry."""
 
@@ -26,11 +26,13 @@ class Violation(Record):
 
 
 class TooManyViolations(Exception):
-    """The check stops, because further violations would be consequences."""
+    """Raised to stop the check after `VIOLATIONS_MAX` violations, since further ones would mostly
+    follow from these."""
 
 
 class GroupState:
-    """State of the whole group, and the rules about writes."""
+    """What the trace checker knows about a whole Raft group, with the checks of its members' writes
+    and restarts."""
 
     member: ReplicaState
     """The member whose event is checked now."""

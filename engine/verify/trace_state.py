@@ -9,7 +9,7 @@ from typing import Any
 from engine.verify.trace_reader import CONFIG_ENTRY
 
 Position = tuple[int, int]
-"""Term and index of an entry, in the order that the use requires."""
+"""Term and index of a log entry. Some uses have the index first, such as the base of a log."""
 Config = tuple[list[int], list[int]]
 """Voters, and outgoing voters while a joint configuration is in effect."""
 
@@ -94,7 +94,8 @@ class ReplicaState:
         self.written = ExpectedLog(0, 0, (0, 0), [])
         self.durable = self.written.copy()
         self.promised: ExpectedLog | None = None
-        """The log before it was damaged; the member does not vote before it has all of it again."""
+        """The member's log as it was before its disk was damaged; None if nothing is missing. The
+        member does not vote until it has all of that log again."""
         self.pending: deque[tuple[int, list[list[Any]]]] = deque()
         self.start(self.written, 0)
 
@@ -104,17 +105,19 @@ class ReplicaState:
         self.synced_ticket = self.written_ticket = 0
         self.role, self.term, self.commit, self.applied = "", found.term, commit, 0
         self.term_received = self.first_own_entry = 0
-        """Latest term that it received; index of the first entry of the term that it leads."""
+        """Highest term that the member has received in a message; and, if it leads, the index of
+        the first entry of its term."""
         self.config_change: tuple[int, int] | None = None
-        """Index of a configuration that it created in this loop iteration, and that of the previous
-        one."""
+        """If the member has appended a configuration in this loop iteration: its index, and the
+        index of the previous configuration."""
         self.read_commit_indexes: dict[int, int] = {}
         """Commit index of the group when each read was requested, by the read's context."""
         self.snapshot_index: int | None = None
         """Last entry of the snapshot that is being taken."""
         self.iteration_at = -1
         self.led_term = 0
-        """Term that it led when the loop iteration began, if it no longer leads."""
+        """Term that the member led earlier in this loop iteration, if it has stepped down since;
+        otherwise 0."""
         self.configs = [found.config]
         """Configurations that were in effect during this loop iteration."""
 

@@ -31,8 +31,11 @@ class FaultPeriod(Record):
 
 
 class Circumstances(Record):
-    """The nodes and faults of a fault test, which the page draws above the operations. `stories`
-    has, for each key, a sentence about its violation and a line for each event."""
+    """The nodes and faults of a fault test, which the HTML page draws above the operations.
+
+    `stories` maps each key to a sentence about its violation, followed by one line for each
+    relevant event.
+    """
 
     nodes: Sequence[str]
     faults: Sequence[FaultPeriod]
@@ -48,7 +51,8 @@ def render_page(
     name: str,
     circumstances: Circumstances = NO_CIRCUMSTANCES,
 ) -> str:
-    """Return the HTML page for all keys that are not linearizable; `name` is the history's."""
+    """Return an HTML page that shows the keys in `results` that are not linearizable. `name` is the
+    name of the history, for the title."""
     import html
 
     from engine.static_files import fill, read_static
