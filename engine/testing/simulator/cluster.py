@@ -30,6 +30,7 @@ from engine.sansio import (
     peer,
 )
 from engine.sansio_server import Server
+from engine.testing.simulator.counters import count_if
 from engine.testing.simulator.event_queue import MILLISECOND, Crashed, EventQueue, SimulatedClock
 from engine.testing.simulator.network import Network, PipeFaults, pipe_faults
 from engine.wire.codec import decode, encode
@@ -253,7 +254,7 @@ class Cluster:
         if not self.may_crash(process):
             return False
         crashes = self.queue.chance(self.crash_probability)
-        self.counters[f"crashed {name}"] += crashes
+        count_if(self.counters, f"crashed {name}", crashes)
         return crashes
 
     # --- connections -----------------------------------------------------------------------------
@@ -386,7 +387,7 @@ class PlannedCluster(Cluster):
         if unsupported_fault:
             self.plan.update({**without_faults, **fixed_shape})
         self.queue.log("seed", str(seed), self.plan)
-        self.counters["no faults"] += without_faults.items() <= self.plan.items()
+        count_if(self.counters, "no faults", without_faults.items() <= self.plan.items())
         self.network.faults = pipe_faults(self.plan)
 
     def schedule_faults(self, faults: Mapping[str, Callable[[], None]], *periods: Nanos) -> None:

@@ -96,7 +96,7 @@ def survival_odds(rng: Random, count: int) -> list[float]:
         first = rng.randint(0, count)
         # The change at the boundary may be torn.
         return ([1.0] * first + [0.5] + [0.0] * count)[:count]
-    return [float(pattern == 3)] * count
+    return [1.0 if pattern == 3 else 0.0] * count
 
 
 def _tear(rng: Random, offset: int, data: bytes, content: bytearray) -> None:

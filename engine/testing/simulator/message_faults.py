@@ -40,14 +40,14 @@ class MessageFaults(Record):
         """Draw the delays of the next request's copies."""
         if _chance(rng, self.request_loss):
             return ()
-        copies = 1 + _chance(rng, self.request_duplicate)
+        copies = 2 if _chance(rng, self.request_duplicate) else 1
         return tuple([_uniform(rng, self.request_delay) for _ in range(copies)])
 
     def reply_delays(self, rng: Random) -> Delays:
         """Draw the delays of the next reply's copies."""
         if _chance(rng, self.reply_loss):
             return ()
-        copies = 1 + _chance(rng, self.reply_duplicate)
+        copies = 2 if _chance(rng, self.reply_duplicate) else 1
         return tuple(
             [_uniform(rng, self.reply_delay) + self._hold_delay(rng) for _ in range(copies)]
         )

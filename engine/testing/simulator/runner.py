@@ -218,7 +218,8 @@ class SimulationRunner:
         failed = 0
         for seed in seeds:
             report = self.run_seed(seed, mutant, unsupported_fault=fault, trace=json)
-            failed += bool(report.problem)
+            if report.problem:
+                failed += 1
             if json:
                 print_data(report.as_json())
             elif report.problem:

@@ -44,6 +44,7 @@ from engine.testing.simulations.kv.expiry_checker import EXPIRING_PREFIX, Expiry
 from engine.testing.simulations.kv.model import KeyModel
 from engine.testing.simulations.redis.model import KEY_PREFIX
 from engine.testing.simulator.cluster import Cluster, Process
+from engine.testing.simulator.counters import count_if
 from engine.testing.simulator.runner import InvariantViolation
 from engine.verify.history import History
 from engine.verify.linearizable import (
@@ -97,8 +98,8 @@ def check_linearizability(
     """Raise InvariantViolation if the history of any key is not linearizable under `model`.
     `invariant` is the label that the message begins with."""
     for result in check(history.operations(), model or KeyModel(), Limits(None, SEARCH_STEPS_MAX)):
-        counters["linearizable"] += result.verdict == LINEARIZABLE
-        counters["search limit reached"] += result.verdict == UNDECIDED
+        count_if(counters, "linearizable", result.verdict == LINEARIZABLE)
+        count_if(counters, "search limit reached", result.verdict == UNDECIDED)
         if result.verdict == NOT_LINEARIZABLE:
             raise InvariantViolation(
                 f"{invariant}: the history of {result.key!r} is not linearizable"
@@ -186,7 +187,7 @@ class StoreInvariantChecker(WriteChecker):
         assert index == len(self.fingerprints), (index, len(self.fingerprints))
         self.fingerprints.append(actual)
         counters = self.cluster.counters
-        counters["compacted"] += state_machine.history.compacted > self.compacted_revision
+        count_if(counters, "compacted", state_machine.history.compacted > self.compacted_revision)
         self.compacted_revision = state_machine.history.compacted
         self.expiry.on_time(state_machine.time)
         self._record_changes(state_machine)
@@ -345,7 +346,7 @@ class StoreInvariantChecker(WriteChecker):
             return  # the client never received the lease's ID
         if lease.ended_at is None:
             lease.ended_at = self.cluster.queue.now
-            self.cluster.counters["lease expired"] += not lease.revoked
+            count_if(self.cluster.counters, "lease expired", not lease.revoked)
         self._check_lease(number, lease, lease.renewed_at)
 
     def _check_lease(self, number: int, lease: ExpectedLease, requested_at: Nanos) -> None:

@@ -42,6 +42,7 @@ from engine.testing.simulations.raft.simulated_node import CHECK_INTERVAL, GROUP
 from engine.testing.simulations.raft.simulation import RaftCluster
 from engine.testing.simulations.redis.scripts import install_executor
 from engine.testing.simulator.cluster import PlannedCluster, Process
+from engine.testing.simulator.counters import count_if
 from engine.testing.simulator.event_queue import EventQueue, SimulatedClock
 from engine.testing.simulator.network import PipeFaults
 from engine.testing.simulator.runner import InvariantViolation
@@ -252,7 +253,7 @@ class KvNode(SimulatedNode):
         super().start(job)
         is_installing = type(job.work) in (FinishSnapshot, ReadSnapshot)
         if is_installing and self.server.applied_index and self.cluster.queue.chance(0.5):
-            self.cluster.counters["snapshots overtaken"] += self.server.taker.take_now()
+            count_if(self.cluster.counters, "snapshots overtaken", self.server.taker.take_now())
 
     def on_snapshot_loaded(self, previous: int, index: int) -> None:
         """Check a snapshot that was installed, or found at startup."""

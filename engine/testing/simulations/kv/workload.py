@@ -27,6 +27,7 @@ from engine.sansio import SECOND, Nanos
 from engine.testing.simulations.kv.invariants import LEASED_PREFIX, ExpectedLease
 from engine.testing.simulations.kv.model import ABSENT
 from engine.testing.simulations.kv.simulated_replica import CheckedCluster
+from engine.testing.simulator.counters import count_if
 from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.runner import InvariantViolation
 
@@ -245,7 +246,7 @@ class SimulatedClient:
         planned = lane.planned
         assert planned is not None
         cluster = self.cluster
-        cluster.counters["retried"] += pending.send_count > 1
+        count_if(cluster.counters, "retried", pending.send_count > 1)
         try:
             if pending.error is not None:
                 raise pending.error
@@ -253,7 +254,7 @@ class SimulatedClient:
         except OutcomeUnknown as error:
             self._log_result(lane, "unknown", error)
             cluster.counters["unknown"] += 1
-            cluster.counters["unknown with leader"] += lane.had_leader
+            count_if(cluster.counters, "unknown with leader", lane.had_leader)
             self._abandon(lane, planned)
         except CompareFailed as error:  # of a version; other compares report it in their result
             self._log_result(lane, "not as expected", error)
@@ -399,7 +400,7 @@ class SimulatedWatcher:
         assert self.watch is not None
         server = self.watch.server
         if server and server not in self._servers_seen:
-            counters["watch moved"] += bool(self._servers_seen)
+            count_if(counters, "watch moved", bool(self._servers_seen))
             self._servers_seen.add(server)
         index = checker.next_matching_event(self.position, *self.range)
         expected = checker.events[index] if index < len(checker.events) else None

@@ -182,7 +182,12 @@ class SimulatedWorker:
         worker."""
         if self.crawling_state:
             return Activity(self.node, self.crawling_state, 1, self.host.queue.now)
-        state = "T" if self.stopped else "R" if self._busy else "S"
+        if self.stopped:
+            state = "T"
+        elif self._busy:
+            state = "R"
+        else:
+            state = "S"
         return Activity(self.node, state, self.host.queue.now, 0)
 
     def _beat(self) -> None:

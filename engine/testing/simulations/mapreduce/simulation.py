@@ -37,6 +37,7 @@ from engine.testing.simulations.mapreduce.simulated_coordinator import (
 from engine.testing.simulations.mapreduce.simulated_worker import SimulatedWorker
 from engine.testing.simulations.mapreduce.stream_invariants import StreamChecker
 from engine.testing.simulator.cluster import Process
+from engine.testing.simulator.counters import count_if
 from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.runner import InvariantViolation, SimulationRunner
 
@@ -334,7 +335,7 @@ class MapReduceCluster(CoordinatorHost):
 
     def loses_chunk(self) -> bool:
         is_lost = self.queue.chance(self.plan["chunk_loss"])
-        self.counters["chunk lost"] += is_lost
+        count_if(self.counters, "chunk lost", is_lost)
         return is_lost
 
     def draw_work_time(self) -> Nanos:

@@ -45,6 +45,7 @@ from engine.storage.entries import (
     SnapshotMarker,
 )
 from engine.testing.simulations.raft.simulated_node import NodeCluster, SimulatedNode
+from engine.testing.simulator.counters import count_if
 from engine.testing.simulator.runner import InvariantViolation
 
 
@@ -180,7 +181,7 @@ class InvariantChecker:
         counters = self.cluster.counters
         if raft.leader == node.member_id and record.first <= node.last_written_index:
             raise InvariantViolation(f"2: {node} is leader, but replaces entry {record.first}")
-        counters["truncated"] += record.first <= node.last_written_index
+        count_if(counters, "truncated", record.first <= node.last_written_index)
         node.last_written_index = record.first + len(record.entries) - 1
         previous = raft.log.term(record.first - 1)
         for index, entry in enumerate(record.entries, record.first):
@@ -197,7 +198,7 @@ class InvariantChecker:
         current = node.raft.membership.configuration_at(index - 1)
         new = decode_configuration(entry.body)
         self.cluster.counters["change appended"] += 1
-        self.cluster.counters["joint"] += new.joint
+        count_if(self.cluster.counters, "joint", new.joint)
         if not _quorums_overlap(current, new):
             raise InvariantViolation(
                 f"9: {current.voters} and {new.voters} have quorums that do not overlap"
@@ -341,7 +342,7 @@ class InvariantChecker:
                 raise InvariantViolation(f"6: {node} commits {index}, which is on too few disks")
             self.cluster.on_commit(node)
             first_term = raft.log.term(self.commit_index + 1)
-            self.cluster.counters["committed indirectly"] += first_term not in (term, -1)
+            count_if(self.cluster.counters, "committed indirectly", first_term not in (term, -1))
         self.commit_index, self.commit_term = index, term
 
     def _is_on_quorum(self, configuration: Configuration, index: int, term: int) -> bool:
@@ -366,7 +367,7 @@ class InvariantChecker:
         digest = applied[-1][2]
         if entry.kind == COMMAND:
             digest = crc32c(entry.body, digest)
-        self.cluster.counters["change committed"] += entry.kind == CONFIG
+        count_if(self.cluster.counters, "change committed", entry.kind == CONFIG)
         applied.append((entry.term, entry.crc, digest))
         self.cluster.counters["applied"] += 1
 
@@ -383,7 +384,7 @@ class InvariantChecker:
             raise InvariantViolation(
                 f"10: {node.name} loads a snapshot of {index} that differs from a replay"
             )
-        self.cluster.counters["installed"] += node.raft.log.base == index
+        count_if(self.cluster.counters, "installed", node.raft.log.base == index)
 
 
 def _split_entries(

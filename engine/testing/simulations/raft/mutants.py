@@ -286,7 +286,8 @@ def read_without_quorum(_: object, self: ReadIndexQueue) -> None:
 @MUTANTS.patch(ReadIndexQueue, "start_round")
 def read_confirmed_by_old_round(original: Any, self: ReadIndexQueue) -> None:
     """Confirm a read by responses that arrived before it."""
-    self.round -= bool(self._waiting and not self._unconfirmed and self.round)
+    if self._waiting and not self._unconfirmed and self.round:
+        self.round -= 1
     original(self)
 
 

@@ -23,6 +23,7 @@ from engine.testing.simulations.kv.simulated_replica import StoreGroup
 from engine.testing.simulations.redis.group_model import BUSY_GROUP, NO_GROUP, GroupModel
 from engine.testing.simulations.redis.model import KEY_PREFIX
 from engine.testing.simulations.redis.simulated_gateway import SimulatedGateway
+from engine.testing.simulator.counters import count_if
 from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.runner import InvariantViolation
 from engine.verify.history import History
@@ -184,7 +185,7 @@ class Consumer:
                 raise InvariantViolation(f"G2: {self.name} gets {reply!r} for {words}")
             history.finish(self._queue.now, self.name, self.reply)
             self._has_stream = True
-            counters["waits without a group"] += b"was blocked on" in reply
+            count_if(counters, "waits without a group", b"was blocked on" in reply)
             if words[0] in (b"XREADGROUP", b"XAUTOCLAIM"):
                 self._received[self._group] += (ids := _ID.findall(reply))
                 counters["entries delivered"] += len(ids)

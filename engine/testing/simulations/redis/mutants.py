@@ -54,7 +54,8 @@ def script_starved(*_: object) -> bool:
 def feed_skips_messages(original: Any, self: Feeds, request: Request, applied_index: int) -> Any:
     """Resume a gateway's feed of published messages at the latest entry, instead of where it
     stopped."""
-    request.sequence = request.sequence and applied_index + 1
+    if request.sequence:
+        request.sequence = applied_index + 1
     return original(self, request, applied_index)
 
 

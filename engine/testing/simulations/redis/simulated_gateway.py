@@ -129,7 +129,10 @@ class SimulatedGateway:
                 self._home = leader
         for event in events:
             if isinstance(event, LinkChanged):
-                (self.connected.add if event.up else self.connected.discard)(event.link.principal)
+                if event.up:
+                    self.connected.add(event.link.principal)
+                else:
+                    self.connected.discard(event.link.principal)
         self.events += events
         with apply_patches(self._patches):
             self.store.receive(now)

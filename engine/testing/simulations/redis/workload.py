@@ -30,6 +30,7 @@ from engine.redis.replies import (
     NULL_ARRAY,
     OK,
     EncodedReply,
+    Reply,
     encode_error,
     encode_reply,
     store_error,
@@ -43,6 +44,7 @@ from engine.testing.simulations.redis.consumer_groups import GroupTraffic, Wait,
 from engine.testing.simulations.redis.model import KEY_PREFIX, NO_SUCH_KEY, RedisModel
 from engine.testing.simulations.redis.scripts import SWEEP_INTERVAL, wall_clock_ms
 from engine.testing.simulations.redis.simulated_gateway import SimulatedGateway
+from engine.testing.simulator.counters import count_if
 from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.runner import InvariantViolation
 from engine.verify.history import History
@@ -349,7 +351,13 @@ class RedisClient:
                 self._finish(_SESSION_EXPIRED)
             else:
                 result = request.decode(tuple(responses[0]), 1)
-                reply = OK if value else int(result) if name == b"DEL" else result and result.value
+                reply: Reply
+                if name == b"SET":
+                    reply = OK
+                elif name == b"DEL":
+                    reply = int(result)
+                else:
+                    reply = None if result is None else result.value
                 self._finish(encode_reply(reply, False))
 
         store.part(store.locate(0, [key])[0]).call(request.mode, [request.command], on_done)
@@ -399,7 +407,7 @@ class RedisClient:
         if reply == CLUSTER_DOWN or (
             reply == _NOTHING and (self._is_cancelled or self._has_failed)
         ):
-            traffic.counters["waits cancelled"] += reply == _NOTHING
+            count_if(traffic.counters, "waits cancelled", reply == _NOTHING)
             history.fail(self.name)
         elif reply.startswith(b"-UNKNOWN") and b"internal error" not in reply:
             traffic.counters["replies unknown"] += 1
@@ -411,7 +419,7 @@ class RedisClient:
         else:
             self.reply = reply
             traffic.counters["replies"] += 1
-            traffic.counters["waits timed out"] += reply == _NOTHING
+            count_if(traffic.counters, "waits timed out", reply == _NOTHING)
             if self._behaviour == READS_REPLY:
                 traffic.on_reply(self._tag, commands, reply, self._called_at)
             history.finish(self._queue.now, self.name, reply)
@@ -452,7 +460,8 @@ class Subscriber:
 
     def _on_gap(self) -> None:
         self._traffic.counters["message gaps"] += 1
-        self._since = self._since and self._traffic.queue.now
+        if self._since:
+            self._since = self._traffic.queue.now
         self._received.clear()
 
     def _receive(self, messages: Sequence[tuple[bytes, bytes]]) -> None:

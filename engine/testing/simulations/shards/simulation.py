@@ -170,7 +170,9 @@ class ShardedCluster(OperatedStore):
             joining = rng.sample(absent, rng.randint(1, len(absent)))
             following = join_groups(now, {n: self.groups[n].endpoints for n in joining})
         elif kind == "leave" and now.groups:
-            most = len(now.groups) - (rng.random() < 0.8)
+            most = len(now.groups)
+            if rng.random() < 0.8:
+                most -= 1  # at least one group stays
             leaving = rng.sample(sorted(now.groups), rng.randint(0, most))
             following = leave_groups(now, leaving)
         elif kind == "call off":

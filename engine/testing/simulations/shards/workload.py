@@ -20,6 +20,7 @@ from engine.sansio import SECOND, Nanos
 from engine.testing.simulations.kv.invariants import LEASED_PREFIX
 from engine.testing.simulations.kv.model import ABSENT
 from engine.testing.simulations.shards.simulated_group import ShardHost
+from engine.testing.simulator.counters import count_if
 from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.runner import InvariantViolation
 from engine.verify.history import History
@@ -164,7 +165,7 @@ class ShardClient:
 
     def _finish(self, planned: ShardRequest, pending: PendingRequest) -> None:
         cluster, history = self.cluster, self.cluster.history
-        cluster.counters["retried"] += pending.send_count > 1
+        count_if(cluster.counters, "retried", pending.send_count > 1)
         try:
             if pending.error is not None:
                 raise pending.error
