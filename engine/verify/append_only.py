@@ -67,7 +67,8 @@ def find_order(operations: Sequence[Operation]) -> list[int] | None:
         reads_by_version[read.version].append(read.position)
     order = []
     for version, indexes in enumerate(reads_by_version):
-        order += [appends[version - 1]] if version else []
+        if version:
+            order.append(appends[version - 1])
         order += sorted(indexes, key=lambda index: operations[index].called)
     return order if _respects_real_time(operations, order) else None
 

@@ -42,8 +42,10 @@ class ExpectedLog:
 
     def term_at(self, index: int) -> int:
         """Return the term of an entry, -1 if it is unknown."""
-        if index <= self.base:
-            return self.base_term if index == self.base else 0 if index == 0 else -1
+        if index == self.base:
+            return self.base_term
+        if index < self.base:
+            return 0 if index == 0 else -1
         return self.terms[index - self.base - 1] if index <= self.last else -1
 
     def apply_record(self, record: list[Any]) -> None:

@@ -128,7 +128,10 @@ class Nemesis:
         if self.stop_event.is_set():
             return
         self.heal()
-        (self.missed if self._has_missed else self.injected)[fault.name] += 1
+        if self._has_missed:
+            self.missed[fault.name] += 1
+        else:
+            self.injected[fault.name] += 1
 
     def _injector_of(self, fault: Fault) -> Nemesis | ShardFaults:
         if not FAULT_KINDS[fault.name].sharded:

@@ -143,7 +143,8 @@ class SharedState:
         with self.lock:
             key_set.history.append(entry)
             self.acknowledged[entry.kind] += 1
-            self.partitioned_reads += entry.kind in READS and self.nemesis.partitioned
+            if entry.kind in READS and self.nemesis.partitioned:
+                self.partitioned_reads += 1
             self.latest_revisions[shard] = max(self.latest_revisions[shard], revision)
             if entry.result == MAYBE:
                 key_set.unknown += operation.tokens
@@ -319,8 +320,9 @@ class WorkloadClient(StoreThread):
             shared.record_unknown(key_set, entry, operation.tokens)
             return
         except EngineError as error:
-            with shared.lock:
-                shared.refused_for_space += isinstance(error, NoSpaceError)
+            if isinstance(error, NoSpaceError):
+                with shared.lock:
+                    shared.refused_for_space += 1
             shared.record_refused(key_set, operation)
             return
         entry = entry._replace(returned=monotonic_ns(), result=result)

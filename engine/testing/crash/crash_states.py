@@ -110,7 +110,8 @@ class CrashStates:
         self.numbers, self.digests, self.is_complete = {}, {}, False
         seen: dict[object, int] = {}
         for crash, state in self._candidates():
-            key = digest(state), self._settings.check is not None and crash.printed
+            printed = None if self._settings.check is None else crash.printed
+            key = digest(state), printed
             if (is_new := key not in seen) and len(seen) == self._settings.max_states:
                 return
             number = self.numbers[crash] = seen.setdefault(key, len(seen) + 1)
@@ -198,7 +199,10 @@ class CrashStates:
                     yield crash, _with_contents(whole, node, data)
         if POWER_LOSS in only:
             names = replay.unsynced_names
-            for index in dict.fromkeys([*_newest(range(len(names)), rng), *[0] * bool(names)]):
+            indexes = _newest(range(len(names)), rng)
+            if names and 0 not in indexes:
+                indexes.append(0)  # all unsynced changes of names are lost
+            for index in indexes:
                 effect = f"unsynced changes of names are lost from operation {names[index]} on"
                 crash = Crash(point, printed, POWER_LOSS, effect, 0, names[index])
                 yield crash, replay.state(len(names) - index)

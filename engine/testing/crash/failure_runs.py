@@ -166,7 +166,8 @@ class FailureRuns:
             if injection.failure.text in hung:
                 continue
             is_reached = injection.earlier < self._calls[injection.call]
-            started += is_reached
+            if is_reached:
+                started += 1
             if is_reached and (run := self.run(number)):
                 hit.add(self._places[run.crash.point])
                 report.runs += 1
@@ -202,8 +203,7 @@ class FailureRuns:
         failure, code = injection.failure, run.outcome.exit_code
         failed_sync = run.hit if injection.call[0] == "sync" and failure.error else None
         state = final_state(self._tree, run.operations, failed_sync)
-        shell_code = KILLED if code is None else 128 - code if code < 0 else code
-        left = CheckInput(state, run.printed, shell_code)
+        left = CheckInput(state, run.printed, _shell_exit_code(code))
         outcome = self._checker.check_alone(left)
         problem = self._checker.problem(outcome) if self._checker.fails(outcome) else ""
         if code == 0 and not (self._settings.check or failure.signal or problem):
@@ -212,7 +212,9 @@ class FailureRuns:
                 problem = problem or f"{path} {wrong[path]}"
         crash = Crash(point, (len(run.printed[0]), len(run.printed[1])), failure.kind, failure.text)
         later = run.operations[run.hit.point if failure.error else run.hit.point + 1 :]
-        like_kill = None if later or code == 0 else point if failure.signal else point - 1
+        like_kill = None
+        if not later and code != 0:
+            like_kill = point if failure.signal else point - 1
         has_ended = code is not None
         return FailureRun(number, injection, crash, has_ended, left, outcome, problem, like_kill)
 
@@ -229,6 +231,13 @@ class FailureRuns:
                 "no run met its failure, since the program took another path when it ran again: "
                 f"{BE_REPEATABLE}"
             )
+
+
+def _shell_exit_code(code: int | None) -> int:
+    """Return an exit code as a shell reports it. None means a kill after the timeout."""
+    if code is None:
+        return KILLED
+    return 128 - code if code < 0 else code
 
 
 def _cause(run: FailureRun) -> str:

@@ -226,7 +226,8 @@ class Diagnosis:
         for number in self._on_node[crash.node]:
             verb = self._operations[number].verb
             if crash.lost_from <= number <= crash.point and verb in ("rename", "link"):
-                cause, culprit = f"{verb.removesuffix('e')}ed-before-sync", number
+                cause = "renamed-before-sync" if verb == "rename" else "linked-before-sync"
+                culprit = number
         return self._group(cause, culprit, crash, crash.node)
 
     def _need_loss_of_synced_file(self, crashes: list[Crash]) -> bool:
@@ -270,8 +271,10 @@ class Diagnosis:
         path = path or operation.new_path or operation.path or "."
         family = "data" if node else cause
         keys: list[object] = [(family, site_of(operation)), (family, pattern_of(path))]
-        keys += [node] if node else []
-        keys += [] if operation.source.file else [(cause, operation.source.program)]
+        if node:
+            keys.append(node)
+        if not operation.source.file:
+            keys.append((cause, operation.source.program))
         group = next(filter(None, map(self._by_key.get, keys)), None)
         group = group or FailureGroup(cause, number, path, crash)
         if group.operation == number and operation.verb == "store into":

@@ -98,7 +98,8 @@ def _takes_output(check: Any) -> bool:
 
 
 def _check(function: Any) -> None:
-    result = _call(function, *[sys.stdin.read()] * _takes_output(function))
+    output = sys.stdin.read()
+    result = _call(function, output) if _takes_output(function) else _call(function)
     if result is None:
         return
     if (kind := type(result).__name__) not in ("bool", "bool_"):  # NumPy has its own

@@ -92,7 +92,8 @@ class Injector(Recorder):
         """Return the number of recorded operations that have the same verb and file as the
         injection's target."""
         for operation in self.operations[self._counted :]:
-            self._earlier += call_of(operation, self._stable) == self._injection.call
+            if call_of(operation, self._stable) == self._injection.call:
+                self._earlier += 1
         self._counted = len(self.operations)
         return self._earlier
 

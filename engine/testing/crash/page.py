@@ -86,6 +86,6 @@ def _rows(report: CrashReport) -> Iterator[str]:
         for data, start, end in zip(report.printed, marks[point], marks[point + 1], strict=True):
             text += _output(data[start:end][-PRINTED_BYTES:].decode(errors="replace"))
         cells = [" ".join(box for of, box in boxes[point].values() if of == one) for one in columns]
-        style = ' class="culprit"' * (point in culprits)
+        style = ' class="culprit"' if point in culprits else ""
         row = "".join(f"<td>{cell}</td>" for cell in (point, text, *cells))
         yield f'<tr id="operation-{point}"{style}>{row}</tr>\n'

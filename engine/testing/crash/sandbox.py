@@ -124,7 +124,8 @@ class RecordedRun(Record):
     def of(cls, message: Sequence[Any]) -> RecordedRun:
         outcome, operations, printed, notes, hit = message
         operations = [FileOperation._make((*one[:-1], Source(*one[-1]))) for one in operations]
-        hit = hit and Hit._make((*hit[:-1], Source(*hit[-1])))
+        if hit is not None:
+            hit = Hit._make((*hit[:-1], Source(*hit[-1])))
         return cls(CheckOutcome(*outcome), operations, printed, notes, hit)
 
 
@@ -226,7 +227,7 @@ class Sandbox:
         unsaved = recorder.written_outside - {one.path for one in lost}
         outside = sorted(filter(self._is_users_file, unsaved))
         if outside:
-            more = f" and {len(outside) - 1:,} more" * (len(outside) > 1)
+            more = f" and {len(outside) - 1:,} more" if len(outside) > 1 else ""
             notes.append(f"files outside the folder are not tested or restored: {outside[0]}{more}")
         if not self._settings.check and code == 0:
             for path, copy, place in lost:

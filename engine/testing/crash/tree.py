@@ -85,7 +85,7 @@ class FileOperation(Record):
 
 
 def counted(number: int, noun: str) -> str:
-    return f"{number:,} {noun}{'s' * (number != 1)}"
+    return f"1 {noun}" if number == 1 else f"{number:,} {noun}s"
 
 
 def bind(entries: dict[str, int], name: str, node: int) -> None:
@@ -152,7 +152,7 @@ class Tree:
             path, node = waiting.pop()
             yield path, node
             if entries := other.get(node, self.entries.get(node)):
-                prefix = path and f"{path}/"
+                prefix = f"{path}/" if path else ""
                 waiting += [(prefix + name, entries[name]) for name in sorted(entries)[::-1]]
 
     def state(self) -> State:

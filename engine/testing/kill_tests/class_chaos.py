@@ -136,8 +136,9 @@ class ClassChaosRun(ChaosRun):
             except EngineError as error:
                 _raise_if_halted(error)
                 counter = shared.refused
-                with shared.lock:
-                    shared.refused_for_space += isinstance(error, NoSpaceError)
+                if isinstance(error, NoSpaceError):
+                    with shared.lock:
+                        shared.refused_for_space += 1
             with shared.lock:
                 counter[method] += 1
                 if counter is not shared.refused:
@@ -149,7 +150,8 @@ class ClassChaosRun(ChaosRun):
         """Count a call if it raised an exception. Raises Violation if the outcome is
         `MethodFailed`, which shows a defect of the class."""
         exception, data = outcome
-        self.raised[method] += bool(exception)
+        if exception:
+            self.raised[method] += 1
         if exception == MethodFailed.__name__:
             raise Violation(self.definition.codec.unpack(data)[1])
 

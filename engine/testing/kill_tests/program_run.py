@@ -59,12 +59,14 @@ def program_kinds(only: Sequence[str], *, sharded: bool, restart: bool = False) 
     has_kills = any(kind in KILL_KINDS for kind in kinds)
     if has_kills and not restart:
         raise UsageError("kill-program ends the program: add --restart to start it again.")
-    defaults = [
-        *KINDS,
-        *["move"] * sharded,
-        *[one for one in CLIENT_KINDS if one not in KILL_KINDS],
-    ]
-    return [*(kinds or defaults), *KILL_KINDS * (restart and not has_kills)]
+    if not kinds:
+        kinds = [*KINDS]
+        if sharded:
+            kinds.append("move")
+        kinds += [one for one in CLIENT_KINDS if one not in KILL_KINDS]
+    if restart and not has_kills:
+        kinds += KILL_KINDS
+    return kinds
 
 
 def _kinds_named(name: str) -> list[str]:

@@ -139,7 +139,7 @@ class TemporaryStore(Closeable):
             raise
 
     def _start(self, replicas: int, groups: int, redis: bool, proxy: bool, parent: str) -> None:
-        modules = [*REPLICA_MODULES, *REDIS_MODULES * redis]
+        modules = (*REPLICA_MODULES, *REDIS_MODULES) if redis else REPLICA_MODULES
         self.keeper = keeper = self._resources.enter_context(Keeper(modules, parent))
         """The helper process that starts the replicas, and removes them at the end."""
         # These imports run while the keeper does its own.
@@ -160,7 +160,9 @@ class TemporaryStore(Closeable):
         )
         self._resources.callback(self._processes.close)
         self._create_folder(replicas, groups)
-        flags = ["--parent", str(keeper.pid), *[f"--segment-bytes={SEGMENT_BYTES}"] * proxy]
+        flags = ["--parent", str(keeper.pid)]
+        if proxy:
+            flags.append(f"--segment-bytes={SEGMENT_BYTES}")
         flags += self._replica_flags
         for part in [*range(1, groups + 1), CONTROLLER] if groups else [1]:
             folder, first = part_folder(self.cluster, part), len(self.replicas()) + 1

@@ -22,22 +22,22 @@ POSITIONS = [tuple([name - 1 for name in names[1:]]) for names in RENAMINGS]
 """New position of the node at position i, for each renaming."""
 
 
-def _order_pattern(first: int, second: int, third: int) -> int:
-    """Encode which of three numbers are less than which."""
+def _order_pattern(first: int, second: int, third: int) -> tuple[bool, ...]:
+    """Return the results of comparing each pair of three numbers, in both directions."""
     return (
-        (first < second)
-        + 2 * (second < first)
-        + 4 * (first < third)
-        + 8 * (third < first)
-        + 16 * (second < third)
-        + 32 * (third < second)
+        first < second,
+        second < first,
+        first < third,
+        third < first,
+        second < third,
+        third < second,
     )
 
 
-def _sorting_renamings() -> dict[int, list[int]]:
+def _sorting_renamings() -> dict[tuple[bool, ...], list[int]]:
     """Return, for each result of `_order_pattern`, the indexes of the renamings that put the three
     nodes into ascending order."""
-    by_pattern: dict[int, list[int]] = {}
+    by_pattern: dict[tuple[bool, ...], list[int]] = {}
     for numbers in product(range(3), repeat=3):
         order = sorted(numbers)
         sorting = [

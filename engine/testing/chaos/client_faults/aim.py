@@ -106,7 +106,9 @@ class Aim:
         elif self._pipelines_to_spare > 0:  # else a long pipeline would never get through
             return ""
         if self._is_reserved(request):
-            allowed = LATE_WRITE, OUTAGE_AFTER, *[PAUSE] * (request.lease_use == RENEW)
+            allowed = [LATE_WRITE, OUTAGE_AFTER]
+            if request.lease_use == RENEW:
+                allowed.append(PAUSE)
             fitting = [kind for kind in fitting if kind in allowed]
         site = self._site_of(request)
         due = [kind for kind in fitting if kind in self.kinds and self._count_down(site, kind)]

@@ -126,8 +126,12 @@ class Injector:
         return client
 
     def on_message(self, client: Client, direction: int, message: Message) -> None:
-        if client in self._clients:
-            (self._on_request if direction == REQUEST else self._on_reply)(client, message)
+        if client not in self._clients:
+            return
+        if direction == REQUEST:
+            self._on_request(client, message)
+        else:
+            self._on_reply(client, message)
 
     def on_closed(self, client: Client, *, by_client: bool) -> None:
         if by_client:

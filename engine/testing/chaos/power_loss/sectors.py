@@ -177,7 +177,8 @@ def restore(
             total.torn += 1
         else:
             total.kept += 1
-    total.sizes += size != now
+    if size != now:
+        total.sizes += 1
     return size
 
 

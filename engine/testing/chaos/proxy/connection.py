@@ -148,7 +148,10 @@ class ProxiedConnection:
     def deliver(self, direction: int, raw: bytes, size: int) -> None:
         """Queue a copy of a message, and count it."""
         state = self.link.directions[direction]
-        (state.record_delivered if self.enqueue(direction, raw) else state.record_lost)(size)
+        if self.enqueue(direction, raw):
+            state.record_delivered(size)
+        else:
+            state.record_lost(size)
 
     def add_delayed(self, direction: int, size: int) -> None:
         """Count a delayed message of this many bytes; a negative size removes it."""

@@ -108,7 +108,8 @@ class Direction:
 
     def record_lost(self, size: int) -> None:
         """Count a copy that could not be delivered."""
-        self.lost += size != UNCOUNTED
+        if size != UNCOUNTED:
+            self.lost += 1
 
 
 class Link:
@@ -170,7 +171,8 @@ class Link:
             delays = self.message_faults.request_delays(state.rng)
         else:
             delays = self.message_faults.reply_delays(state.rng)
-        state.lost += not delays
+        if not delays:
+            state.lost += 1
         state.duplicated += max(0, len(delays) - 1)
         if state.delay:
             delays = tuple([delay + state.delay for delay in delays])

@@ -127,8 +127,9 @@ class TraceWriter:
             ):
                 return function(*arguments)
             is_record = method == "map" and job.records != "pairs"
-            subject = subject_of(arguments[is_record])
-            fields = method, subject, digest_of((is_record and job.input_name, arguments))
+            subject = subject_of(arguments[1] if is_record else arguments[0])
+            input_name = job.input_name if is_record else None
+            fields = method, subject, digest_of((input_name, arguments))
             result = function(*arguments)
             if method in ("partition", "line"):
                 self._write(*fields, digest := digest_of(result), digest, (shorten(_repr(result)),))

@@ -89,7 +89,8 @@ def _cut_alike(*texts: str | None) -> list[str | None]:
     """Shorten two texts so that the place at which they differ stays visible."""
     columns = zip_longest(*(text or "" for text in texts))
     start = max(0, next((at for at, (a, b) in enumerate(columns) if a != b), 0) - 40)
-    return [text and shorten("…" * bool(start) + text[start:]) for text in texts]
+    ellipsis = "…" if start else ""
+    return [shorten(ellipsis + text[start:]) if text else text for text in texts]
 
 
 def _key_of(row: Any, calls: list[Call]) -> str:

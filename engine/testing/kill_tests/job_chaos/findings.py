@@ -52,7 +52,11 @@ def explain(
     comparable = [call for call in control if cause.method in ("", call.method)]
     calls = differing_calls(comparable, varied, difference["key"] or "")
     method = cause.method or (calls[0].method if calls else None)
-    step = calls[0].step if calls else 1 if steps == 1 else None
+    step = None
+    if calls:
+        step = calls[0].step
+    elif steps == 1:
+        step = 1
     if cause == KEEPS_STATE_OF_TASKS and method == "reduce":
         cause = _cause_in_reduce(control, step)
     result = f"counter {counter!r}" if counter else "output"

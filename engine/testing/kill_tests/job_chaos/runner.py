@@ -291,8 +291,14 @@ class JobChaos:
             if self._finding is not None:
                 steps = self._reference.steps
                 cause = explain(self._finding[0], control, varied, steps, difference)
+        if difference:
+            verdict = "failed"
+        elif self._undecided:
+            verdict = "undecided"
+        else:
+            verdict = "ok"
         return {
-            "verdict": "failed" if difference else "undecided" if self._undecided else "ok",
+            "verdict": verdict,
             "workers": self._workers,
             "steps": self._reference.steps,
             "bytes": manifest["bytes"],

@@ -192,7 +192,12 @@ def _transient_places(files: Mapping[str, list[Access]]) -> set[str]:
 
 def _written(path: str, accesses: list[Access]) -> Written:
     before, kinds = accesses[0].before, {one.kind for one in accesses}
-    kind = UPDATE if UPDATE in kinds else REPLACE if REPLACE in kinds else APPEND
+    if UPDATE in kinds:
+        kind = UPDATE
+    elif REPLACE in kinds:
+        kind = REPLACE
+    else:
+        kind = APPEND
     has_grown = kind != REPLACE or before is None
     lines = _count_lines(path, before[0] if before else 0) if has_grown else 0
     words = re.findall("[a-z]+", os.path.relpath(path).lower())
@@ -208,7 +213,7 @@ def _count_lines(path: str, start: int) -> int:
         file.seek(start)
         for block in iter(partial(file.read, 1 << 20), b""):
             count += block.count(b"\n")
-    return count + (not block.endswith(b"\n"))
+    return count if block.endswith(b"\n") else count + 1
 
 
 def describe_side_files(runs: Mapping[str, Writes], allowed: Sequence[str]) -> list[dict[str, Any]]:

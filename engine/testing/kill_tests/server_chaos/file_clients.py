@@ -133,7 +133,7 @@ class FileConnection:
         self.is_ready = outcome in (READY, DONE)
         if self.is_ready:
             working_calls.add(call)
-            return request and request._replace(returned=monotonic_ns(), result=result)
+            return request._replace(returned=monotonic_ns(), result=result) if request else None
         if outcome == WRONG or (outcome == SUSPECT and call not in working_calls):
             raise UsageError(f"The client of {self._clients.path} has a mistake: {result}.")
         self._clients.last_errors[call] = result
