@@ -45,7 +45,7 @@ class GroupState:
         self.entries: dict[tuple[int, int], tuple[int | None, int, int]] = {}
         """Checksum, kind, and the previous entry's term, by index and term."""
         self.votes: dict[tuple[int, int], int] = {}
-        """Candidate by member and term."""
+        """The candidate that each member has voted for, by (member, term)."""
         self.granted_votes: dict[tuple[int, int], set[int]] = {}
         """Members that granted their vote, by candidate and term."""
         self.leaders: dict[int, int] = {}
@@ -230,7 +230,7 @@ class GroupState:
             )
 
     def _check_new_entry(self, member: ReplicaState, index: int, term: int) -> None:
-        """Check an entry that no member had before."""
+        """Check that an entry that no member had before is created by the leader of its term."""
         untraced = self.has_untraced_voters(member.written.config)
         leader = self.leaders.get(term, member.node_id if untraced else None)
         if leader != member.node_id:

@@ -71,7 +71,7 @@ FILE_OPERATIONS = {
     "rename": ("segment", "opening", "spare", "taking", "receiving", "member"),
     "remove": ("segment", "opening", "spare", "taking", "receiving", "snapshot"),
 }
-"""The kinds of files for each file operation."""
+"""For each file operation, the kinds of files for which it has failpoints."""
 TEMPORARY_SUFFIXES = {".taking": "taking", ".receiving": "receiving", ".member": "member"}
 
 Hit = tuple[str, int]

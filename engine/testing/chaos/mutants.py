@@ -158,10 +158,11 @@ def _skip_crc() -> None:
 
 
 def scan_unchecked(data: bytes, start: int, seed: int, position: int, previous: int) -> Any:
-    """Do the same as `engine.kernels.wal_records.scan` without verifying the records' checksums.
+    """Replacement for `engine.kernels.wal_records.scan` that does not verify the checksums of log
+    records.
 
-    The checksums only link the records, because a segment may also have old records of an earlier
-    use.
+    It still requires each record to name the stored checksum of the previous one. Otherwise it
+    would accept stale records from an earlier use of the segment file.
     """
     rows: list[tuple[int, ...]] = []
     runs: list[int] = []
@@ -186,8 +187,8 @@ def scan_unchecked(data: bytes, start: int, seed: int, position: int, previous: 
 
 
 def decode_unchecked(data: bytes, position: int, *arguments: Any) -> list[Any]:
-    """Do the same as `engine.kernels.wal_records.decode`, with checksums that match the damaged
-    data."""
+    """Replacement for `engine.kernels.wal_records.decode` that recomputes each entry's checksum
+    from its possibly damaged data, so that the damage goes unnoticed."""
     _, _, count, _, positions, entry = arguments
     entries = []
     for offset in positions[:count]:

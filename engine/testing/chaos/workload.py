@@ -353,7 +353,8 @@ class Watcher(StoreThread):
         self.name, self.pinned_to = name, pinned_to
         self.checkers = [WatchChecker(name) for _ in range(shared.shard_count)]
         self.stop_event = threading.Event()
-        """Ends the watcher, which outlives the clients."""
+        """Event that ends this watcher. It is separate from the run's stop event, because watchers
+        must outlive the clients."""
         for checkers, checker in zip(shared.watch_checkers, self.checkers, strict=True):
             checkers.append(checker)
         super().__init__(shared, servers, via, UNPINNED_SECONDS)

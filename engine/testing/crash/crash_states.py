@@ -66,7 +66,7 @@ class _FileLoss(Record):
     damaged: int
     plan: LossPlan
     size: int | None = None
-    """The size at which the file is cut."""
+    """Size to which the file is truncated after the loss; None to leave its size alone."""
 
 
 def site_of(operation: FileOperation) -> tuple[str, int]:

@@ -38,7 +38,8 @@ def contents_of(path: str, stats: os.stat_result, limit: int) -> Contents:
 
 
 def _scan(folder: str) -> Iterator[tuple[str, os.stat_result]]:
-    """Yield the folder and all below it. A folder is listed after it was yielded."""
+    """Yield the path and `lstat` of a folder and everything below it. Each folder is yielded before
+    it is listed, so the caller can first make it readable."""
     waiting = [folder]
     while waiting:
         stats = os.lstat(path := waiting.pop())
@@ -70,8 +71,11 @@ def read_tree(folder: str, limit: int = BYTES_MAX) -> Tree:
 
 
 def _stamp(stats: os.stat_result) -> tuple[int, ...]:
-    """Return the metadata that shows whether a file has changed. This works even within one tick of
-    the clock, because the writer has set the modification time to an earlier one."""
+    """Return the metadata that shows whether a file has changed since `FolderWriter` wrote it.
+
+    This works even within one tick of the clock, because the writer sets the modification time to
+    the past.
+    """
     return stats.st_ino, stats.st_size, stats.st_ctime_ns, *attributes_of(stats)
 
 

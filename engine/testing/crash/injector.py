@@ -80,7 +80,8 @@ class Injector(Recorder):
                 self._send(failure.signal, call.thread)
 
     def _send(self, number: int, caller: int) -> None:
-        """Signal the program's process group, as a terminal does, and that of the caller."""
+        """Send a signal to the program's process group, as a terminal does, and also to the group
+        of the thread `caller`."""
         for group in {os.getpgid(one) for one in {self.tracer.pid, caller} & self.tracer.threads}:
             os.killpg(group, number)
 

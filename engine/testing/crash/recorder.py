@@ -99,7 +99,8 @@ class Recorder(MountBorder):
         signal.signal(signal.SIGIO, lambda *_: None)
 
     def finish(self) -> list[FileOperation]:
-        """Check the recording against the folder after a run, and return all operations."""
+        """Check that replaying the recording gives the folder's real contents after a run, and
+        return all operations."""
         self._compare_mappings()
         found = read_tree(self.folder, 3 * BYTES_MAX).state()
         for path, phrase in differences(self._tree.state(), found).items():
@@ -292,7 +293,8 @@ class Recorder(MountBorder):
         return stats is None or stat.S_ISFIFO(stats.st_mode) or inode_of(stats) in self._nodes
 
     def _compare_mappings(self) -> None:
-        """Record all that was stored into mappings since the last comparison as one operation."""
+        """Scan all memory-mapped files for changes since the last scan, and record the changes as
+        one operation."""
         if not self._mapped:
             return
         printed = self._printed()

@@ -299,7 +299,7 @@ class Sandbox:
         return CheckOutcome(*outcome[:3], difference, digest(found), min(left, default=""))
 
     def looks_at(self, message: Sequence[Any], timeout: float, paths: Sequence[str]) -> bool:
-        """Run the check, and return whether it has looked at one of these paths."""
+        """Run the check, and return whether it opened or inspected one of these paths."""
         observer = _LookObserver(self._folder, self._copy, self._consumed, paths)
         self._run(CheckInput(*message), timeout, observer)
         return observer.has_looked

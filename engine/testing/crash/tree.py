@@ -146,7 +146,8 @@ class Tree:
         return stat.S_ISREG(self.attributes[node][0])
 
     def walk(self, other: Mapping[int, dict[str, int]] = {}) -> Iterator[tuple[str, int]]:
-        """Yield all paths with their nodes; `other` replaces the entries of some folders."""
+        """Yield (relative path, node ID) of every file and folder. For the folders in `other`, its
+        entries are used instead of the tree's."""
         waiting = [("", ROOT)]
         while waiting:
             path, node = waiting.pop()

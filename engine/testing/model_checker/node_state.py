@@ -200,7 +200,7 @@ def unknown_fields(part: object) -> set[str]:
 
 
 def start_core(node_id: int, disk: DurableState, options: StepOptions) -> Raft:
-    """Create a core that starts with this disk."""
+    """Create a Raft core that has just recovered from this disk."""
     terms, sizes = [e.term for e in disk.entries], [len(e.body) for e in disk.entries]
     base = SnapshotMarker(GROUP, 0, 0, CONFIG)
     recovered = RecoveredLog(disk.term, disk.vote, base, terms, sizes, [], None)
@@ -450,12 +450,13 @@ def _check_promise(message: Message, disk: DurableState) -> str:
 
 
 def rename_message(message: Message, names: Sequence[int]) -> Message:
-    """Rename node n to names[n]."""
+    """Return the message with each node ID n replaced by `names[n]`."""
     return message._replace(sender=names[message.sender], to=names[message.to])
 
 
 def rename_node(node: NodeState, names: Sequence[int]) -> NodeState:
-    """Rename node n to names[n]; names[0] is 0."""
+    """Return the node's state with each node ID n replaced by `names[n]`. `names[0]` must be 0,
+    which means no node."""
     kind, *rest = node.role
     if kind != FOLLOWER:
         rest[1] = tuple(sorted([(names[values[0]], *values[1:]) for values in rest[1]]))

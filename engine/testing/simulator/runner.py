@@ -54,7 +54,8 @@ class SeedReport(Record):
     """Description of the failure, or ""."""
     events: int
     counters: dict[str, int]
-    """Number of events of each kind."""
+    """Number of times that each kind of event happened. A count of 0 means that the run looked for
+    the event and never saw it."""
     digest: str
     """Digest of the trace, if tracing was on."""
     lines: tuple[str, ...]

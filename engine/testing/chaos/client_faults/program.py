@@ -38,7 +38,8 @@ class Program:
         return None
 
     def kill(self) -> None:
-        """Kill all processes. They are stopped first, so that none sees the end of another."""
+        """Kill all processes of the program. They are all stopped first, so that none can react to
+        the death of another."""
         stopped: list[psutil.Process] = []
         while running := [one for one in self._processes() if one not in stopped]:
             _signal(running, signal.SIGSTOP)

@@ -66,7 +66,8 @@ class Request:
 
 
 class Reply(Record):
-    """The answer to a request. `found_nothing`: the key or lease that it names does not exist."""
+    """The store's answer to a request. `found_nothing` is True if the key or lease that the request
+    names does not exist."""
 
     request: Request
     succeeded: bool

@@ -53,9 +53,9 @@ if TYPE_CHECKING:
     from engine.testing.chaos.proxy.client_ports import ClientPorts
 
 ROWS_PER_RESPONSE = 500
-"""Number of rows in one response."""
+"""Maximum number of log entries, or of links' counters, that the proxy sends in one response."""
 LOG_MAX = 1 << 16
-"""Number of events in the log."""
+"""Maximum number of events in the proxy's log; older ones are dropped."""
 DRAIN_READS_MAX = 1024
 BACKLOG = 128
 REFUSAL_DELAY: Nanos = SECOND // 50

@@ -210,8 +210,8 @@ def _other_date(direction: str) -> Experiment:
 
 
 def hash_seed_alone(experiment: Experiment) -> Experiment | None:
-    """Return an experiment that changes only PYTHONHASHSEED, to find out whether that caused the
-    difference in the given one. Returns None if the given one does not change it."""
+    """Return a variant of an experiment that changes only PYTHONHASHSEED, to tell that cause from
+    the seed of `random`. Return None if the experiment leaves the hash seed alone."""
     if (seed := experiment.changes.get("hash_seed")) is None:
         return None
     return Experiment("hash-seed", f"with PYTHONHASHSEED={seed}", SET_ORDER, {"hash_seed": seed})

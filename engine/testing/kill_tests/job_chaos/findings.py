@@ -91,8 +91,8 @@ def explain(
 
 
 def _cause_in_reduce(control: list[Call], step: int | None) -> Cause:
-    """Return the diagnosis for a `reduce` that depends on state. It differs by whether reduce
-    tasks, other tasks or both have changed the job's variables."""
+    """Return the cause for a `reduce` whose result depends on state in its worker. The choice
+    depends on whether reduce tasks, other tasks or both have changed the job's variables."""
     changed, by_reduce = (set(_notes(control, kind, step)) for kind in (STATE, REDUCE_STATE))
     if changed and changed == by_reduce:
         return REDUCE_KEEPS_STATE

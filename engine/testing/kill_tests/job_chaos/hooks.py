@@ -86,7 +86,8 @@ def _reach(point: str, amount: int = 1, **details: Any) -> None:
 
 
 def _prepare_process(folder: str, variation: Variation | None) -> None:
-    """Prepare a process before it imports or creates the job."""
+    """Install the experiment's clock and random seed in this process or, outside experiments,
+    record the files that the job writes. Call it before the job is imported."""
     if variation is None:
         record_side_files(folder)
     else:

@@ -50,11 +50,11 @@ BUFFER_BYTES = 1 << 17
 
 
 class Hit(Record):
-    """A fault whose signal was sent."""
+    """A planned fault that was really injected, with the process that it hit."""
 
     fault: Fault
     seconds: float
-    """Time since the start of its run."""
+    """Seconds from the start of the run until the fault was injected."""
     process: str
     pid: int
 
@@ -100,7 +100,7 @@ class JobRun:
         self._inline_step = 0
         """The last step that this coordinator has run without workers."""
         self._paused: dict[int, float] = {}
-        """End of the pause, by pid."""
+        """Time at which each paused process is due to be resumed, by process ID."""
         self._held: tuple[Fault, int] | None = None
         """A fault for a worker that is due before any worker has started, and the pipe on which the
         coordinator waits meanwhile."""
@@ -115,7 +115,7 @@ class JobRun:
     # --- processes ---
 
     def start(self) -> None:
-        """Start the first coordinator."""
+        """Create the run's folder and start its coordinator."""
         os.mkdir(self.folder)
         self.started_at = monotonic()
         self._start_coordinator(self.request)

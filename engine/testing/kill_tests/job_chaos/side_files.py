@@ -66,7 +66,7 @@ class Access(Record):
 
 
 class Written(Record):
-    """The effect of one place in the code on one file, in one run."""
+    """What one line of the job's code wrote to one file during one run."""
 
     path: str
     kind: str
@@ -119,8 +119,8 @@ def _kind_of(flags: int) -> str:
 
 
 def _caller(frame: FrameType | None) -> tuple[str, bool]:
-    """Return the line of the job that has led to this frame, or "", and whether the call went
-    through `logging`."""
+    """Return the place in the job's code that led to this frame ("" if none did), and whether the
+    call went through `logging`."""
     by_logging = False
     while frame is not None:
         code = frame.f_code

@@ -70,7 +70,7 @@ class Variation(Record):
     """Folder of the run, for its trace."""
     clock_ns: int
     tick_ns: int = 1_000_003
-    """Time that passes with each reading of a clock."""
+    """Nanoseconds by which the virtual clock advances each time the job reads it."""
     shift_ns: int = 0
     hash_seed: int = interpreter.HASH_SEED
     random_seed: int = 0

@@ -65,7 +65,8 @@ class Cluster(Closeable):
         return ""
 
     def is_exposed(self) -> bool:
-        """Return whether a node is known to have listened at all addresses of the machine."""
+        """Return whether a node was seen to listen on a wildcard address such as 0.0.0.0, where
+        other machines could reach it."""
         return False
 
     def cut_off(self, nodes: Collection[str]) -> None:

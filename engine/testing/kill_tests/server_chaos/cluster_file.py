@@ -118,8 +118,8 @@ class ClusterFile:
 
 
 def execute(client: Any, kind: str, key: str, argument: Any) -> object:
-    """Run an operation of the workload, and return its result for the history. Raises WrongUse, and
-    any exception of the client."""
+    """Call `get`, `put` or `cas` of the user's client, and return the result for the history.
+    Raises WrongUse for a result of the wrong type, and passes on the client's exceptions."""
     if kind == READ:
         value = client.get(key)
         if isinstance(value, str):

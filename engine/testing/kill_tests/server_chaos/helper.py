@@ -22,7 +22,8 @@ LOG_LINES, LOG_BYTES = 10, 4096
 
 
 class NoVerdict(Exception):
-    """The run cannot go on, for a reason that proves no bug of the server."""
+    """The test cannot continue, for a reason that does not prove a bug in the server. Its verdict
+    is then "undecided"."""
 
 
 def send_message(channel: socket.socket, *message: object, fds: Sequence[int] = ()) -> None:

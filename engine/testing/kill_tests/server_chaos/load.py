@@ -72,7 +72,8 @@ class Load:
         self._written: defaultdict[str, list[str]] = defaultdict(list)
         """The keys that each node's clients have written since the current step began."""
         self._unread: set[str] = set()
-        """The keys that `take_over` has yet to read."""
+        """Keys that the majority side of a partition must still read before `take_over` lets it
+        write."""
         self.sent = 0
         """The number of random requests so far."""
         self.starting: set[str] = set()

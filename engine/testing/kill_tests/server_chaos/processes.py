@@ -18,7 +18,8 @@ LOOPBACK_OF = {
     "::1": "::1",
     "::": "::1",
 }
-"""The host to connect to, by the host that a socket is bound to."""
+"""For each address that a server may listen on, the loopback address through which a client reaches
+it."""
 WILDCARDS = frozenset(("0.0.0.0", "::"))
 TCP_LISTEN, UDP_UNCONNECTED = "0A", "07"
 

@@ -347,7 +347,8 @@ class ServerRun:
         self._check()
 
     def _check(self) -> None:
-        """Check the keys that were used since the last check; no request may be open."""
+        """Check the keys that were used since the last check for linearizability, and raise
+        RunEnded at a violation. Call it only while no request is pending."""
         self._find_violations()
         if not self.results:
             return

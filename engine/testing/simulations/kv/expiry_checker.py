@@ -23,7 +23,8 @@ def has_expiring_keys(seed: int) -> bool:
 
 
 class ExpiringPut:
-    """Put with a ttl. `deadline` is in replicated time, and known once the put is applied."""
+    """A put with a TTL, and its times. `deadline` is on the store's replicated clock, and is known
+    once the put is applied."""
 
     def __init__(self, ttl: Nanos, requested_at: Nanos) -> None:
         self.ttl, self.requested_at = ttl, requested_at

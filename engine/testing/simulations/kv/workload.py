@@ -44,7 +44,7 @@ EXPECT_ABSENT_PROBABILITY = 0.5
 """Share of compare-and-set requests that expect the key to be missing. That is the only state that
 a key can return to, since each value is written only once."""
 RETAINED_REVISIONS = 20
-"""Number of revisions that a compaction leaves."""
+"""Upper limit on the number of recent revisions that a client's request for compaction keeps."""
 
 
 class PlannedRequest(Record):

@@ -37,7 +37,8 @@ _ACCEPT_ANY = ("double_commit", "stale_attempt_accepted")
 def _remember_attempts(
     original: Any, self: AttemptTable, worker: WorkerState, kind: str, item: int
 ) -> int:
-    """Remember all attempts, so that any report finds its split."""
+    """Remember the task of every attempt that was ever started, so that a mutant can accept reports
+    of attempts that have ended."""
     number: int = original(self, worker, kind, item)
     self.__dict__.setdefault("all_started", {})[number] = (kind, item)
     return number
@@ -162,7 +163,7 @@ def bad_keys_retried(original: Any, self: FailureTracker, kind: str, item: int) 
 
 @MUTANTS.patch(FailureTracker, "record_exit")
 def good_record_skipped(*_: object) -> int:
-    """Skip a record after a single exit."""
+    """Skip a record as bad after a single worker has died while reading it."""
     return EXITS_MAX
 
 

@@ -12,7 +12,7 @@ CLOCK_RATES = ((1, 1), (9, 10), (10, 9), (1, 2), (2, 1))
 
 
 class FaultSchedule:
-    """Faults of one seed."""
+    """Schedules and injects the faults that one seed has planned for a Raft cluster."""
 
     def __init__(self, cluster: NodeGroup) -> None:
         self.cluster = cluster

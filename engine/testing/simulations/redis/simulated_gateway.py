@@ -112,7 +112,8 @@ class SimulatedGateway:
         return self._home.handler
 
     def post(self, event: object) -> None:
-        """Ignore a hint that the leader is silent."""
+        """Ignore an event for the replica's Raft core, such as a hint that the leader is silent.
+        The simulated gateway has no such core."""
 
     def _member_endpoints(self) -> dict[int, str]:
         return {member: name for name, member in self._group.member_ids.items()}

@@ -149,7 +149,8 @@ class RedisTraffic:
     # --- checks ----------------------------------------------------------------------------------
 
     def _on_undo(self, words: Sequence[bytes], strings: list[bytes]) -> None:
-        """Record that a leader puts an element back, which takes effect if its entry commits."""
+        """Record that a leader is putting an undelivered element back into its list. This takes
+        effect only if its entry commits, so the outcome is recorded as unknown."""
         key, element = strings[0] if words[0] == b"BLPOP" else words[1], strings[-1]
         command = b"UNDO", key, element, *(words[2:3] if words[0] == b"BLMOVE" else ())
         tag = key.removeprefix(KEY_PREFIX).partition(b"}")[0].decode()
@@ -264,7 +265,8 @@ def _on_returned(pipeline: Pipeline) -> None:
 
 
 class _Connection:
-    """Socket of one operation, as `Job.was_passed_on` sees it."""
+    """Fake client socket for one pop. `Job.was_passed_on` reads it to decide whether the client
+    received the reply."""
 
     def __init__(self, behaviour: int) -> None:
         self.sent_bytes, self.is_closed = int(behaviour == READS_REPLY), behaviour == CLOSES

@@ -151,7 +151,8 @@ def old_controller_followed(original: Any, *arguments: Any) -> bool:
 
 @MUTANTS.patch(ControllerFollower, "_request")
 def foreign_controller_followed(original: Any, self: ControllerFollower) -> Any:
-    """Ask for admission without naming the store."""
+    """Ask the controller for admission without naming the store, so that the controller of another
+    store can answer."""
     return original(self)._replace(store="")
 
 
