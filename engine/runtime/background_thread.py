@@ -19,10 +19,11 @@ from engine.storage.files import is_disk_full
 
 
 class BackgroundThread:
-    """Runs jobs one after another by `work(job.work)`; the thread starts with the first job.
+    """Thread that runs jobs one after another, by calling `work(job.work)` for each. It starts when
+    the first job is submitted.
 
-    Damaged data or a full disk fails only that job (`JobFinished.error`). Any other error is final:
-    `results` raises it, and the process must end.
+    Damaged data or a full disk fails only the current job (`JobFinished.error`). Any other error is
+    fatal: `results` raises it, and the process must end.
     """
 
     def __init__(self, work: Callable[[Any], object]) -> None:
@@ -58,7 +59,8 @@ class BackgroundThread:
         return found
 
     def close(self) -> None:
-        """Finish the running job and drop the others. A second call does nothing."""
+        """Wait for the running job, discard the queued jobs and end the thread. A second call does
+        nothing."""
         if self._read < 0:
             return
         if self._thread is not None:

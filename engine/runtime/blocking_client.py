@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 
 class Pending(Core, Protocol):
-    """A core that `CallRunner.run_until` runs."""
+    """A state machine (`Core`) that `CallRunner.run_until` can drive. While its `pending` is true,
+    it has work left, and the loop does not wait for input."""
 
     @property
     def pending(self) -> bool: ...
@@ -36,13 +37,15 @@ class ClientOptions(TypedDict, total=False):
 
 
 def as_endpoints(endpoints: object, name: str) -> tuple[str, ...]:
-    """Return an argument that lists endpoints. Raises UsageError."""
+    """Check that the argument called `name` is a list of endpoint strings, and return it as a
+    tuple. Raises UsageError otherwise."""
     listed = as_list(endpoints, name, "a list of endpoints")
     return tuple([as_text(endpoint, "endpoint") for endpoint in listed])
 
 
 def as_routes(via: Mapping[str, str] | None) -> dict[str, str]:
-    """Return the argument `via` of a client. Raises UsageError."""
+    """Check a client's argument `via`, which maps server addresses to the proxy addresses to use
+    instead, and return it as a dict. Raises UsageError if it is invalid."""
     try:
         pairs = dict(via or {}).items()
     except (TypeError, ValueError):
@@ -51,10 +54,10 @@ def as_routes(via: Mapping[str, str] | None) -> dict[str, str]:
 
 
 class CallRunner:
-    """Runs calls of a blocking client in the caller's thread. Threads take turns, and a forked
-    child is refused.
+    """Event loop that runs the calls of a blocking client in the caller's thread.
 
-    `timeout` is in seconds, 10 by default, None to wait forever. `via` and `token` are those of
+    Calls from several threads run one at a time. A call from a forked child raises UsageError.
+    `timeout` is in seconds, 10 by default; None waits forever. `via` and `token` are passed on to
     `SocketEnvironment`.
     """
 
@@ -94,8 +97,11 @@ class CallRunner:
         return self._environment.now()
 
     def run(self, call: RetryingCall[Answer]) -> Answer:
-        """Run a call and return its answer. Raises the error of the call, or the connection error
-        if every contacted server refuses us."""
+        """Run a call to its end and return its answer.
+
+        Raises the call's own error if it fails. If every server that it contacted refuses the
+        connection, raises that connection error without waiting for the timeout.
+        """
         with self.turn():
             if self._is_running:
                 raise UsageError(
@@ -151,7 +157,10 @@ class CallRunner:
 def connection_error(
     environment: SocketEnvironment, contacted: Set[str], *, maybe_executed: bool
 ) -> EngineError | None:
-    """Return the connection error if all contacted servers refuse us, else None."""
+    """Return the error to raise if every contacted server has refused the connection, else None.
+
+    The error is OutcomeUnknown if an earlier attempt of the call may have been executed.
+    """
     if not contacted or not contacted <= environment.connection_errors.keys():
         return None
     error = environment.connection_errors[min(contacted)]
@@ -163,8 +172,11 @@ def connection_error(
 def with_connection_error(
     environment: SocketEnvironment, contacted: Set[str], error: EngineError
 ) -> EngineError:
-    """Return the error of a call, and add to a ConnectionFailed why a server refuses us while the
-    others are silent."""
+    """Return the error of a failed call, with more detail if possible.
+
+    If `error` is a ConnectionFailed and one of the contacted servers has refused the connection,
+    the reason for that refusal is appended to the message.
+    """
     refusing = contacted & environment.connection_errors.keys()
     if type(error) is not ConnectionFailed or not refusing:
         return error
@@ -178,7 +190,7 @@ class Client(Closeable):
     def __init__(self, runner: CallRunner) -> None:
         self._runner = runner
         self._next_number = count(1).__next__
-        """Returns a new number for a request, also if threads call it at once."""
+        """Thread-safe function that returns the next request number: 1, 2, 3 and so on."""
 
     def close(self) -> None:
         """Close the connections."""

@@ -21,29 +21,34 @@ from engine.static_typing import Any
 from engine.terminal import print_notice, print_text
 
 Target = Callable[[int, str, tuple[Any, ...]], None]
-"""Entry function of a worker: (node, address, arguments), all plain values."""
+"""Type of a worker's entry function, which is called with the worker's node number, the
+coordinator's address and a tuple of further plain values."""
 
 _parent_pipe: int | None = None
 
 
 def parent_pipe() -> int | None:
-    """Return a worker's descriptor that becomes readable when the coordinator is gone."""
+    """Return the descriptor that becomes readable in a worker when its coordinator has exited, or
+    None if this process has no such pipe."""
     return _parent_pipe
 
 
 def lasting_parent() -> int | None:
-    """Return the `parent` for `become_child`: this process if the current thread lasts as long.
+    """Return the `parent` argument for a child's `become_child`: this process's pid, or None if the
+    child must not be tied to the calling thread.
 
-    Linux kills the child when the thread that started it ends, so there only the main thread may
-    request that.
+    Linux sends the parent-death signal when the thread that started the child ends, even if the
+    process lives on. So on Linux the result is None in every thread but the main one.
     """
     return os.getpid() if is_main_thread() or not PARENT_IS_A_THREAD else None
 
 
 def become_child(title: str, parent: int | None, pipe: int | None) -> None:
-    """Set up this process as a child: title, signals, and an end when `parent` ends.
+    """Set up a newly started child process: set its title, reset its signal handlers, and have it
+    killed when the process `parent` ends.
 
-    `parent` None: the parent's thread may end before its process does, so only the pipe counts.
+    With `parent` None it is not killed, and can detect the parent's end only by `pipe`. That is for
+    children started by a thread that may end before its process does.
     """
     global _parent_pipe
     _parent_pipe = pipe

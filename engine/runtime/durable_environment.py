@@ -24,14 +24,16 @@ from engine.storage.wal import WriteAheadLog
 HEARTBEAT_INTERVAL: Nanos = SECOND // 50
 BUSY_BEATS = 10
 WORK_TIME_MAX: Nanos = 30 * SECOND
-"""CPU time after which an iteration is taken for an endless loop."""
+"""CPU time after which one iteration of the event loop is assumed to be stuck in an endless loop,
+so that the heartbeat thread stops sending on its behalf."""
 
 
 class DurableEnvironment(SocketEnvironment):
-    """Implements `engine.sansio.Environment`, with the log for writes and `work` for jobs.
+    """An `engine.sansio.Environment` with a disk: it appends writes to the write-ahead log `log`,
+    and runs background jobs by calling `work` in a thread.
 
-    An OSError of the disk, other than for a full disk, is raised by `write`, `send` or `poll`: the
-    state of the disk is then unknown, and the process must end.
+    `write`, `send` or `poll` raises any OSError of the disk, except that of a full disk. The state
+    of the disk is then unknown, and the process must end.
     """
 
     def __init__(
@@ -47,16 +49,19 @@ class DurableEnvironment(SocketEnvironment):
         self.log, self._folder = log, folder
         self._written_ticket = self._synced_ticket = 0
         self._sync_started = True
-        """True if the last write is in the file, and its sync was submitted."""
+        """True if the latest write has been passed to the log file and its fsync has been
+        requested."""
         self._marks: deque[tuple[int, int]] = deque()
         """(ticket, log position) of writes that are not durable yet."""
         self._fsync_thread = FsyncThread()
         self.fsync_durations = DurationHistogram()
-        """Durations of the syncs of the log; of those that end between two polls, the longest."""
+        """Histogram of the durations of the log's fsyncs. If several finish between two polls, only
+        the longest is counted."""
         self._longest_fsync: Nanos = 0
         self._background_thread = BackgroundThread(work)
         self.busy_at: Nanos = 0
-        """End of the last iteration that has computed for long."""
+        """Time at which the event loop last finished an unusually long iteration, one that lasted
+        at least `BUSY_BEATS` heartbeat intervals."""
         self._heartbeats = HeartbeatThread(HEARTBEAT_INTERVAL, WORK_TIME_MAX)
         self.watch(self._fsync_thread)
         self.watch(self._background_thread)
@@ -64,7 +69,8 @@ class DurableEnvironment(SocketEnvironment):
         (self._job_signal,) = self._background_thread.pollables()
 
     def _poll_threads(self, ready: list[FrameSocket | int], events: list[Event]) -> None:
-        """Add `Synced` and the results of jobs. They come first: most other work waits for them."""
+        """Append to `events` a `Synced` event for finished fsyncs, and the results of background
+        jobs. They precede network events because most other work waits for them."""
         if self._fsync_signal in ready:
             durable = self._fsync_thread.durable()
             if durable > self._synced_ticket:
@@ -78,7 +84,8 @@ class DurableEnvironment(SocketEnvironment):
             events += self._background_thread.results()
 
     def _count_fsync(self) -> Nanos:
-        """Count the sync that has ended, if any, and return the age of the one in progress."""
+        """Record the duration of the fsync that has just finished, if any. Return how long the
+        fsync in progress has been running."""
         duration, age = self._fsync_thread.take_durations()
         if duration:
             self.fsync_durations.observe(duration)
@@ -87,8 +94,11 @@ class DurableEnvironment(SocketEnvironment):
         return age
 
     def write(self, writes: Sequence[Write]) -> int:
-        """Append one batch to the log. The file write and the sync start after messages that do not
-        depend on them were sent, so that both happen in parallel."""
+        """Append one batch of records to the log, and return the ticket that `Synced` will report.
+
+        The file write and the fsync start only in the next `send` or `wait`. Messages that do not
+        depend on the batch thus leave first, and travel while the disk works.
+        """
         records: list[Any] = [write.record for write in writes]  # each is a `LogWrite`
         self.log.append(records, deferred=True)
         self._written_ticket += 1
@@ -112,8 +122,12 @@ class DurableEnvironment(SocketEnvironment):
         self._heartbeats.begin_work()
 
     def set_heartbeats(self, sends: Iterable[Send]) -> None:
-        """Set the messages to connected peers that are repeated while the loop computes for long
-        between two waits. None is sent while it is blocked or stopped, or after `WORK_TIME_MAX`."""
+        """Set the messages that a helper thread repeats to connected peers while the event loop is
+        busy with a long computation.
+
+        The thread sends nothing while the loop is blocked or stopped, or once the computation has
+        lasted `WORK_TIME_MAX`.
+        """
         messages = {send.link.principal: send.message for send in sends}
         for address, dialer in self._peers.items():
             dialer.set_heartbeat(self._heartbeats, messages.get(address))
@@ -126,15 +140,15 @@ class DurableEnvironment(SocketEnvironment):
         self._fsync_thread.submit(self._written_ticket, fds, self._folder.fileno() if names else -1)
 
     def defer_wakeup(self, *, peers: bool = True) -> None:
-        """Let the next `wait` also ignore finished syncs, and messages of peers only if `peers` is
-        set."""
+        """Keep a finished fsync from waking the next `wait` at once. If `peers` is true, messages
+        from peers do not wake it either."""
         self._deferred += self._fsync_thread.pollables()
         if peers:
             SocketEnvironment.defer_wakeup(self)
 
     def take_fsync_durations(self) -> tuple[Nanos, Nanos]:
-        """Return the duration of the longest sync since the last call, and the age of the one in
-        progress."""
+        """Return the duration of the longest fsync since the last call, and how long the fsync in
+        progress has been running."""
         age = self._count_fsync()
         longest, self._longest_fsync = self._longest_fsync, 0
         return longest, age

@@ -1,9 +1,9 @@
 """Real environment of a service without a disk: clock, listeners and connections to peers.
 
-Clients connect to a `Listener`; a service with several listeners separates roles by them. Peers
-(`engine.sansio.peer`) are connected on the first message to them, at their address or the one that
-`via` maps it to, and disconnected after a time without messages, unless `keep_connected` lists
-them.
+Clients connect to a `Listener`. A service may have several listeners, each for different roles of
+clients. The connection to a peer (`engine.sansio.peer`) is opened when the first message is sent to
+it, at its address or at the address that `via` maps it to. It is closed after a time without
+messages, unless the peer was passed to `keep_connected`.
 """
 
 from __future__ import annotations
@@ -66,10 +66,11 @@ class ClientListener(Pollable, Protocol):
 
 
 class SocketEnvironment:
-    """Implements `engine.sansio.Environment`; to be used by one thread.
+    """An `engine.sansio.Environment` with the real clock and ZeroMQ sockets, for use by one thread.
 
-    `role` and `incarnation` identify us to peers, `token` is the path of the token file for those
-    on TCP. `spin`, in microseconds: see `Poller`. `listed_keys`: see `CurveClient`.
+    `role` and `incarnation` identify this process to its peers. `token` is the path of the token
+    file for peers on TCP, and `via` maps the addresses of peers to those of proxies. `spin` is the
+    time in microseconds that `Poller` may busy-poll. `listed_keys` is passed on to `CurveClient`.
     """
 
     def __init__(
@@ -85,7 +86,8 @@ class SocketEnvironment:
         self.listeners = listeners
         self._role_listeners = {role: listener for listener in listeners for role in listener.roles}
         self.connection_errors: dict[str, EngineError] = {}
-        """Last error by peer address: why it refuses us, or cannot be connected."""
+        """The latest error for each peer address that refuses this process or cannot be connected
+        to."""
         self._identity: dict[str, Any] = {"role": role, "incarnation": incarnation, "token": token}
         self._identity["listed_keys"] = listed_keys
         self._via = dict(via or {})
@@ -148,7 +150,8 @@ class SocketEnvironment:
                 dialer.send(send.message)
 
     def send_encoded(self, kind: int, messages: list[tuple[Link, bytes]]) -> None:
-        """Send encoded messages to clients that sent batched requests."""
+        """Send already encoded messages, all of one `kind`, to clients. It is used for the replies
+        to requests that are processed in batches."""
         roles = dict.fromkeys(map(_first, map(_first, messages)))  # of the links, in a C loop
         for role in roles:
             batch = messages if len(roles) == 1 else [m for m in messages if m[0].role == role]
@@ -191,8 +194,8 @@ class SocketEnvironment:
                     listener.check_socket()
 
     def defer_wakeup(self) -> None:
-        """Let the next `wait` ignore messages of peers, which are not urgent. They are handled with
-        other input, or after a moment."""
+        """Keep messages from peers from waking the next `wait`, when they are not urgent. They are
+        handled along with other input, or after `DEFERRED_WAIT_MS`."""
         self._deferred += [dialer.frames for dialer in self._peers.values()]
 
     def allow_busy_poll(self, allowed: bool) -> None:
@@ -200,15 +203,19 @@ class SocketEnvironment:
         self._poller.may_spin = allowed
 
     def has_events(self) -> bool:
-        """Return whether input has arrived; for callers that wait elsewhere, by `descriptors`."""
+        """Return whether input has arrived, without blocking. It is for callers that wait on
+        `descriptors` in an event loop of their own."""
         ready = self._poller.poll(0)
         self._ready = ready or None
         return bool(ready)
 
     def descriptors(self) -> set[int]:
-        """Return descriptors of which one becomes readable when input arrives. Input that arrived
-        before the last iteration ended may not be signalled again, so call `has_events` after each
-        iteration."""
+        """Return the descriptors that another event loop must watch: one becomes readable when
+        input arrives.
+
+        Input that arrived before the last iteration ended may not be signalled again, so call
+        `has_events` after each iteration.
+        """
         return set(self._poller.descriptors())
 
     def close(self, linger_ms: int = 0) -> None:
@@ -258,7 +265,7 @@ class SocketEnvironment:
                 self._events.append(LinkChanged(dialer.peer, False))
 
     def watch(self, source: Pollable) -> None:
-        """Also wait for this source, which a listener, a peer or a subclass reads."""
+        """Make `wait` return when this source has input. Reading the input is up to its owner."""
         for pollable in source.pollables():
             self._poller.add(pollable)
 

@@ -8,10 +8,12 @@ _generation = 0
 
 
 def process_identity() -> int:
-    """Return a number that differs between this process and each of its ancestors.
+    """Return a number that differs between this process and each of its ancestors, so that an
+    object can detect that it is used after a fork.
 
-    The process ID shows a fork by C code, which runs no hooks of Python. The generation shows a
-    descendant that got the ID of an ancestor that has ended.
+    The number combines the pid with a count of forks. The pid detects forks made by C code, which
+    run no Python hooks. The count detects a descendant that was given the pid of an ancestor that
+    has ended.
     """
     return _generation + os.getpid()
 

@@ -14,28 +14,32 @@ from time import monotonic
 STUCK_SECONDS = 10.0
 """Time without a report after which the loop counts as stuck."""
 STALE_SECONDS = 2.0
-"""Time without a report after which the process is not ready: it may have lost its leader."""
+"""Time without a report from the event loop after which the process counts as not ready, because it
+may have lost its leader meanwhile."""
 
 
 class Health:
-    """Last report of a loop. Before its first one and after `suspend`, the process counts as
-    working, but not as ready."""
+    """The latest health report of a server's event loop, for other threads to read.
+
+    Before the first report and after `suspend`, the process counts as alive but not ready.
+    """
 
     def __init__(self, status: str) -> None:
         # One tuple, so that other threads see a whole report.
         self._report: tuple[float | None, bool, str] = (None, False, status)
 
     def report(self, is_ready: bool, status: str) -> None:
-        """Record that the loop runs, and whether it can serve; `status` is one line that says why
-        not, or what it does."""
+        """Record that the event loop is running, and whether it can serve requests. `status` is one
+        line that says what the process is doing, or why it is not ready."""
         self._report = (monotonic(), is_ready, status)
 
     def suspend(self, status: str) -> None:
-        """Record that no loop runs, on purpose, so that no reports are expected."""
+        """Record that the event loop is stopped on purpose, so that missing reports do not count as
+        a hang."""
         self._report = (None, False, status)
 
     def liveness(self) -> tuple[bool, str]:
-        """Return whether the process works, and "ok" or the reason why not."""
+        """Return (True, "ok"), or (False, the reason) if the event loop is stuck."""
         blocked = _blocked(self._report[0], STUCK_SECONDS)
         return not blocked, blocked or "ok"
 

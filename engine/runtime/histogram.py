@@ -1,7 +1,8 @@
-"""Histogram of durations with fixed buckets, so that those of several processes can be added.
+"""Histogram of durations with fixed buckets, so that histograms of several processes can be added.
 
-It travels among the named figures of a replica's status, where earlier releases ignore it. The
-names contain the bounds, which therefore never change.
+A replica sends its histograms in its status, as named integers ("figures") such as
+`write_duration_to_250us`. Earlier releases ignore these names. Because the names contain the bounds
+of the buckets, the bounds must never change.
 """
 
 from __future__ import annotations
@@ -56,14 +57,16 @@ class DurationHistogram:
         return (low + (high - low) * (rank - below[bucket]) / self.counts[bucket]) / SECOND
 
     def as_figures(self, name: str) -> dict[str, int]:
-        """Return the sum and the buckets that are not empty, as figures of a status."""
+        """Return the histogram as named integers for a replica's status: `NAME_sum_us`, and a count
+        such as `NAME_to_250us` for each bucket that is not empty."""
         buckets = zip(_BUCKET_NAMES, self.counts, strict=True)
         figures = {f"{name}_{bucket}": count for bucket, count in buckets if count}
         return {f"{name}_sum_us": self.total // 1000, **figures}
 
     @classmethod
     def from_figures(cls, name: str, figures: Mapping[str, int]) -> DurationHistogram | None:
-        """Return the histogram in the figures of a status, or None if they do not have it."""
+        """Rebuild the histogram `name` from the named integers that `as_figures` returned. Return
+        None if `figures` does not contain it."""
         if f"{name}_sum_us" not in figures:
             return None
         histogram = cls()

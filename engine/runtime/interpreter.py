@@ -1,8 +1,8 @@
-"""Fresh Python interpreters, and the seed of their string hashes.
+"""Starting new Python interpreters, and fixing the seed of their string hashes.
 
 `hash("word")` differs from process to process unless PYTHONHASHSEED was set when the interpreter
-started. The variable is only visible to the interpreter: afterwards `os.environ` is as it was, so
-programs that are started from there do not notice.
+started. This module sets the variable only for that start-up and then restores `os.environ`, so
+programs that the new interpreter starts do not inherit it.
 """
 
 from __future__ import annotations
@@ -20,13 +20,15 @@ from engine.runtime.system import has_pidfd, pidfd_open
 from engine.static_typing import Any
 
 HASH_SEED = 0
-"""Hash seed of the workers that are new processes, and of commands that run a user's job."""
+"""PYTHONHASHSEED of workers that start as new interpreters, and of commands that run a user's
+job."""
 SEED = "PYTHONHASHSEED"
 SEEDED = "_ENGINE_HASH_SEED"
-"""Private variable of an interpreter that this module started: the requested seed."""
+"""Private environment variable that tells an interpreter started by this module which hash seed was
+requested."""
 HIDDEN = "_ENGINE_HIDDEN_"
-"""Prefix of variables that such an interpreter ignores, but that its `os.environ` should
-contain."""
+"""Prefix for renaming environment variables that a new interpreter must not see while it starts.
+The original names are restored once it runs."""
 COMMAND = """\
 import gc, sys
 gc.disable()
@@ -45,11 +47,12 @@ def has_hash_seed(seed: int) -> bool:
 
 
 def with_hash_seed(seed: int) -> None:
-    """Give this process the hash seed `seed`: unless it has that, execute its program again.
+    """Make this process hash strings with `seed`, by restarting its program with `exec` if it has
+    another seed.
 
     Call it before anything else, since the program begins anew, with the same process ID,
     arguments, environment and standard streams. Raises UsageError if the program was read from
-    stdin, and RefusedError if the seed is still another one after the restart.
+    stdin, and RefusedError if the seed is still wrong after the restart.
     """
     restarted = _restore_environment()
     if has_hash_seed(seed):
@@ -69,15 +72,15 @@ def with_hash_seed(seed: int) -> None:
 
 
 class Interpreter:
-    """A fresh interpreter that calls one function; used like a `multiprocessing.Process`.
+    """A new Python interpreter that calls one function; used like a `multiprocessing.Process`.
 
-    It has this process's import path, arguments, options, environment and working directory, reads
-    nothing from stdin, and never runs the main module. Only system calls happen between the two
-    programs, so it may be started while other threads run.
+    It has this process's import path, arguments, options, environment and working directory. It
+    reads nothing from stdin, and never runs the main module. It is started with `posix_spawn`,
+    which is safe while other threads run.
 
-    `function` is a name from `import_name`. It is called with the numbers of `descriptors`, which
-    are inherited, and then `arguments`, which are plain values. Until it changes that, SIGINT is
-    blocked, and garbage is not collected: imports leave little, and are a tenth faster without.
+    `function` is a name from `import_name`. It is called with the numbers of the inherited
+    `descriptors`, followed by `arguments`, which must be plain values. The function begins with
+    SIGINT blocked and the garbage collector off, which makes imports a tenth faster.
     """
 
     def __init__(
@@ -165,7 +168,8 @@ def import_function(name: str) -> Any:
 
 
 def has_exited(fd: int, timeout_ms: int = 0) -> bool:
-    """Return whether the process that this pidfd or pipe stands for ends within the timeout."""
+    """Wait up to `timeout_ms` for a process to end, and return whether it has. `fd` is its pidfd,
+    or a pipe whose write end only that process holds."""
     poll = select.poll()
     poll.register(fd, select.POLLIN)
     return bool(poll.poll(timeout_ms))
@@ -181,10 +185,12 @@ def _executable() -> str:
 
 
 def _command_line(seeded: bool) -> tuple[list[str], list[str]]:
-    """Split this process's command line into Python's options, one letter each, and the program.
+    """Split this process's command line into Python's options, one letter each, and the program
+    with its arguments.
 
-    With `seeded`, options that override PYTHONHASHSEED are replaced by their other effects: for -I
-    and -E, which ignore all of Python's variables, `_environment` hides these.
+    With `seeded`, the options that would override PYTHONHASHSEED (-I, -E, -R) are removed, and -I
+    is replaced by -P and -s. `_environment` then hides the PYTHON* variables that -I or -E would
+    have ignored.
     """
     replaced = {"-I": ["-P", "-s"], "-E": [], "-R": []} if seeded else {}
     options: list[str] = []
@@ -218,7 +224,8 @@ def _environment(seed: int) -> dict[str, str]:
 
 
 def _restore_environment() -> bool:
-    """Undo `_environment` in a process that was started with it; return whether this one was."""
+    """Restore the environment variables that `_environment` changed for the start of this process.
+    Return False if the process was not started that way."""
     global _seed
     seed = os.environ.pop(SEEDED, None)
     if seed is None:

@@ -10,18 +10,22 @@ from engine.sansio import SECOND
 
 Labels = Mapping[str, object]
 Series = tuple[Labels, float | str]
-"""Labels and current value of a series; a text is written as it is."""
+"""One time series of a metric: its labels and its current value. A value given as a string is
+written without formatting."""
 
 _BUCKET_LABELS = (*[f"{bound / SECOND:g}" for bound in BOUNDS], "+Inf")
 
 
 class MetricsText:
-    """Metrics whose names begin with `prefix`. All series of one metric follow its help and type
-    lines; a metric without series has these only with `lists_empty`."""
+    """Builder of a page of Prometheus metrics whose names begin with `prefix`.
+
+    The series of each metric are grouped under its HELP and TYPE lines. A metric without series is
+    left out, unless `lists_empty` is true.
+    """
 
     def __init__(self, prefix: str, *, lists_empty: bool = False) -> None:
         self.labels: Labels = {}
-        """Labels of all series that are added."""
+        """Labels to attach to every series that is added from here on."""
         self._prefix, self._lists_empty = prefix, lists_empty
         self._metrics: dict[str, list[str]] = {}
 
@@ -33,7 +37,8 @@ class MetricsText:
     def add_histograms(
         self, name: str, description: str, rows: Iterable[tuple[Labels, Mapping[str, int]]]
     ) -> None:
-        """Add the histogram of this name from the figures of each row that has it."""
+        """Add the histogram metric `NAME_seconds`. Each row has labels and the named integers of a
+        replica's status; rows whose status lacks this histogram are skipped."""
         metric, lines = f"{name}_seconds", []
         for labels, figures in rows:
             if histogram := DurationHistogram.from_figures(name, figures):
@@ -44,7 +49,7 @@ class MetricsText:
         self._extend(metric, "histogram", description, lines)
 
     def render(self) -> str:
-        """Return the text."""
+        """Return all metrics in the text format of Prometheus."""
         return "\n".join([line for lines in self._metrics.values() for line in lines]) + "\n"
 
     def _line(self, name: str, labels: Labels, value: float | str) -> str:

@@ -1,9 +1,9 @@
-"""Packets on a stream socket, each with its length in front.
+"""Length-prefixed packets on a stream socket.
 
-`receive_packet` reads nothing ahead, so the socket is readable exactly if a packet has begun to
-arrive. `PacketReader` does not wait for the rest of a packet, and `PacketChannel` never waits.
-
-A short packet is one write, so several processes may send such packets through one socket.
+There are three ways to read them. `receive_packet` blocks and reads nothing ahead, so the socket is
+readable exactly when another packet has begun to arrive. `PacketReader` reads once and does not
+wait for the rest of a packet. `PacketChannel` never blocks. A short packet is sent in one write, so
+several processes may send short packets through the same socket.
 """
 
 from __future__ import annotations
@@ -66,7 +66,8 @@ def _framed(packet: bytes) -> bytes:
 
 
 class PacketReader:
-    """Collects packets from their parts, so that its user can do other work between two reads."""
+    """Reader that assembles packets from partial reads, so that its caller can do other work while
+    a packet is incomplete."""
 
     def __init__(self, connection: socket.socket) -> None:
         self.socket = connection

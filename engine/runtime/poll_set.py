@@ -1,4 +1,5 @@
-"""Substitute for `select.epoll` that uses `poll`, whose cost grows with the descriptors."""
+"""Substitute for `select.epoll` on systems without it. It uses `poll`, so each call costs more as
+the number of descriptors grows."""
 
 from __future__ import annotations
 
@@ -34,7 +35,8 @@ class PollSet:
                 self._watcher.watch()
 
     def poll(self, timeout: float | None = None, maxevents: int = -1) -> list[tuple[int, int]]:
-        """Return (descriptor, events) of all that are ready, and forget those that were closed.
+        """Return (descriptor, events) for every descriptor that is ready, and unregister
+        descriptors that were closed.
 
         `maxevents` is ignored, because a limit would always leave out the same descriptors.
         """
@@ -47,7 +49,8 @@ class PollSet:
         return [event for event in events if event[0] in self._masks]
 
     def fileno(self) -> int:
-        """Return a descriptor that is readable from an event on, until `poll` finds none."""
+        """Return a descriptor for waiting on the whole set, as epoll has one. It becomes readable
+        at an event, and stays readable until a call of `poll` finds no event."""
         self._watcher = self._watcher or _Watcher(self._masks)
         return self._watcher.socket.fileno()
 
@@ -58,8 +61,11 @@ class PollSet:
 
 
 class _Watcher:
-    """Thread that makes `socket` readable at the next event, and then sleeps until `watch`. So it
-    costs nothing while the descriptors are busy."""
+    """Thread behind `PollSet.fileno`: it makes `socket` readable at the next event of the
+    descriptors.
+
+    It then sleeps until `watch` is called, so it costs nothing while the descriptors stay busy.
+    """
 
     def __init__(self, masks: dict[int, int]) -> None:
         self.socket, theirs = socket.socketpair()

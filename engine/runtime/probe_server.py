@@ -1,8 +1,8 @@
-"""HTTP probes of one process: `/health` and `/ready`.
+"""HTTP server for the liveness and readiness probes of one process: `/health` and `/ready`.
 
-The port may be open to any host, so one thread serves all connections without blocking, with
-limits on their number, size, duration and rate. When there are too many, the oldest is closed: a
-probe sends its request at once, so idle connections cannot keep it out.
+The port may be open to any host, so one thread serves all connections without blocking, with limits
+on their number, size, duration and rate. When there are too many connections, the oldest is closed.
+A real probe sends its request at once, so idle connections cannot lock it out.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ CONNECTIONS_MAX = 16
 REQUEST_BYTES_MAX = 8192
 REQUEST_SECONDS = 5.0
 PAUSE_SECONDS = 0.005
-"""Pause after each round of requests, which leaves the interpreter to the event loop."""
+"""Pause of the probe thread after each batch of requests, so that a flood of requests cannot keep
+the GIL from the event loop."""
 ACCEPTS_PER_ROUND = 4
 PHRASES = {
     200: "OK",
@@ -71,7 +72,8 @@ class ProbeServer:
     def __init__(
         self, address: tuple[str, int], health: Health, *, reuse_port: bool = False
     ) -> None:
-        """With `reuse_port`, another process has reserved the port. Raises RefusedError."""
+        """Start listening. Pass `reuse_port` if another process holds the port with `reserve_port`.
+        Raises RefusedError if the port cannot be bound."""
         self._listener = bind_socket(address, USERS, reuse_port=reuse_port, listen=True)
         self._listener.setblocking(False)
         self.address = format_address(*self._listener.getsockname()[:2])

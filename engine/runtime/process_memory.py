@@ -10,17 +10,19 @@ from engine.record import Record
 from engine.runtime.system import UNLIMITED, available_memory, limit_memory, own_memory_figures
 
 _RLIMITS = {resource.RLIMIT_DATA: "VmData:", resource.RLIMIT_AS: "VmSize:"}
-"""Limits of memory, each with the figure of the process that it applies to."""
+"""The rlimits on memory, each mapped to the field of /proc/self/status that it limits."""
 THREAD_STACK_BYTES = 1 << 20
 MAPPED_BYTES = 1 << 18
-"""Size from which a block is mapped by itself, so that it leaves no hole in the heap."""
+"""Size from which malloc gives a block its own mmap, so that freeing the block leaves no hole in
+the heap."""
 ALLOWANCE_MIN = 64 << 20
 """Memory that `within_available_memory` always allows, since there may be swap."""
 _M_MMAP_THRESHOLD, _M_ARENA_MAX = -3, -8
 
 
 class ProcessMemory(Record):
-    """Bytes that the process has in use, without files, and those that it can still allocate."""
+    """Memory of this process in bytes: how much it uses, not counting mapped files, and how much
+    more it can allocate."""
 
     used: int
     available: int
@@ -31,8 +33,11 @@ class ProcessMemory(Record):
 
 
 def measure_memory(root: str = "") -> ProcessMemory:
-    """Return the memory of this process under its rlimits, its cgroups and the machine. What other
-    processes have taken is not available. `root` precedes every path, for tests."""
+    """Return how much memory this process uses and how much more it can allocate.
+
+    The available amount respects rlimits, cgroups and the machine's memory, less what other
+    processes use. Tests pass `root` as a prefix for the paths in /proc and /sys.
+    """
     figures = own_memory_figures(root)
     available = min(available_memory(root), _below_rlimits(figures))
     return ProcessMemory(figures.get("RssAnon:", 0), max(0, available))
@@ -59,9 +64,11 @@ def within_available_memory() -> Iterator[None]:
 
 
 def economize_under_rlimit() -> None:
-    """Give later threads small stacks and a common heap if an rlimit is set, which counts memory
-    that is only reserved. glibc reserves 8 MiB of stack and 64 MiB of heap for each thread, and
-    does not reuse for one thread what another has freed."""
+    """If memory is limited by an rlimit, give new threads small stacks and one shared malloc heap.
+
+    An rlimit also counts memory that is only reserved. By default glibc reserves 8 MiB of stack and
+    64 MiB of heap for each thread, and one thread does not reuse what another has freed.
+    """
     if _below_rlimits({}) == UNLIMITED:
         return
     try:

@@ -14,24 +14,26 @@ from engine.static_typing import NoReturn
 
 DOES_NOT_START = "the installed code does not start ({}): repair the installation"
 OUTPUT_BYTES = 4096
-"""Size of the end of a check's output that is kept."""
+"""Number of bytes that `StartCheck` keeps from the end of its command's output."""
 
 
 class RestartRequested(BaseException):
-    """Ends the event loop, so that files and sockets are closed before `replace_process`.
+    """Exception that ends a server's event loop for a restart, so that files and sockets are closed
+    before `replace_process` runs.
 
-    The loop sets `addresses` to those that the server has announced.
+    The loop sets `addresses` to the addresses that the server announced when it started.
     """
 
     addresses: Mapping[str, object] = {}
 
 
 def program_of(arguments: Sequence[str]) -> list[str] | None:
-    """Return the words of this process's command line before `arguments`, or None if it does not
-    end with them.
+    """Return the command that starts this program again, without its trailing `arguments`. Return
+    None if the command line does not end with them.
 
-    A script is started by its own first line again: its path may be a symbolic link that an upgrade
-    points to another virtual environment.
+    An executable script is run directly, through its `#!` line, and not with the current
+    interpreter. Its path may be a symbolic link that an upgrade has pointed to another virtual
+    environment.
     """
     count = len(sys.orig_argv) - len(arguments)
     if count < 2 or sys.orig_argv[count:] != list(arguments):
@@ -50,7 +52,8 @@ def _is_script_of(path: str, interpreter: str) -> bool:
 
 
 def replace_process(command: Sequence[str]) -> NoReturn:
-    """Run a command in place of this program. Raises EngineError."""
+    """Replace this process's program by `command`, with `exec`. Raises EngineError if that
+    fails."""
     try:
         os.execv(command[0], list(command))
     except OSError as error:
@@ -60,7 +63,8 @@ def replace_process(command: Sequence[str]) -> NoReturn:
 
 
 class StartCheck:
-    """Child process that shows whether a command works. No method waits for it to finish."""
+    """Trial run of a command in a child process, to check before a restart that the installed code
+    starts. Poll `problem` for the result; no method waits for the command to finish."""
 
     def __init__(
         self, command: Sequence[str], cwd: str | None = None, env: Mapping[str, str] | None = None

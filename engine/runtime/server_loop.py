@@ -20,14 +20,18 @@ from engine.terminal import print_data
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 GC_PAUSE_MAX: Nanos = 8_000_000
-"""Longest expected pause for a full collection, as with up to a hundred thousand watches. A longer
-one is postponed until the new objects would take `GC_GROWTH_FACTOR` times as long as the last
-collection. Servers free most objects without cycles, and Python still collects young objects as
-usual."""
+"""Longest expected pause for which a full garbage collection runs without delay. A server with up
+to 100,000 watches stays below it.
+
+A longer collection is postponed until the objects added since the last one would take
+`GC_GROWTH_FACTOR` times as long as that one did. This is safe because most objects of a server are
+freed by reference counting, and Python still collects young objects as usual.
+"""
 GC_GROWTH_FACTOR = 8
 MIDDLE_COLLECTIONS, ADDED_NANOS = 10, 4_000_000
-"""Number of middle-generation collections between two checks of old objects, as in Python, and the
-time that they add to a full collection, for 70,000 objects."""
+"""A full garbage collection is considered after every `MIDDLE_COLLECTIONS` collections of the
+middle generation, as in Python. By then about 70,000 objects may have been added, which are
+estimated to lengthen it by `ADDED_NANOS`."""
 GC_DISABLED = 1 << 30
 
 
@@ -92,11 +96,12 @@ def run(
     wind_down: Callable[[bool], None] = lambda is_restart: None,
     **details: object,
 ) -> None:
-    """Announce the server, then serve until SIGINT or SIGTERM, and return.
+    """Announce that the server has started, then run its event loop until SIGINT or SIGTERM.
 
-    The announcement is one sentence on stderr, or one JSON object on stdout, with `details`.
-    `on_started` is called after it. `wind_down` finishes the server's work before a stop or a
-    restart, while further signals have no effect.
+    The announcement is one line on stderr. With `as_json` it is a JSON object on stdout with the
+    address, the pid and `details`. `on_started` is called after the announcement. `wind_down` is
+    called to finish the server's work before a stop or a restart; signals have no effect while it
+    runs.
     """
     raise_descriptor_limit()
     ended: list[int] = []

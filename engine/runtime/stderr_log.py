@@ -74,15 +74,19 @@ class ThrottledLog:
         self._worst = (0, "")
 
     def log(self, text: str, size: int = 0) -> None:
-        """Log an event, or count it if the last line is recent. The next line then shows the event
-        with the greatest `size`, or the latest among equals."""
+        """Log an event, or only count it if a line was written less than `REPEAT_SECONDS` ago.
+
+        The next line then gives the count, and the text of the counted event with the greatest
+        `size` (the latest, if sizes are equal).
+        """
         self._count += 1
         if size >= self._worst[0]:
             self._worst = (size, text)
         self.flush()
 
     def flush(self, *, force: bool = False) -> None:
-        """Log the counted events; without `force` only if the last line is not recent."""
+        """Write one line for the events that were counted but not logged. Unless `force` is true,
+        do so only if `REPEAT_SECONDS` have passed since the last line."""
         if self._count and ((now := monotonic()) >= self._next_line_at or force):
             others = self._count - 1
             self._log(self._worst[1] + (f" (and {others} more like it)" if others else ""))

@@ -14,7 +14,8 @@ from engine.terminal import print_text
 
 
 class SupervisedFork:
-    """Child that calls `run` and exits: with code 0, or after an exception with 1 and a traceback.
+    """Forked child process that calls `run` and exits with code 0. If `run` raises, the child
+    prints a traceback and exits with code 1.
 
     It ignores Ctrl-C, has none of the parent's signal handlers, and is killed when the thread that
     created it ends. It inherits all descriptors.
@@ -39,7 +40,8 @@ class SupervisedFork:
         os.kill(self.pid, signal.SIGKILL)
 
     def reap(self) -> int:
-        """Wait for the child to exit; return its exit code, or minus the signal."""
+        """Wait for the child to exit. Return its exit code, or the negated number of the signal
+        that killed it."""
         try:
             return os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
         except ChildProcessError:  # the program itself has waited for the child
@@ -47,7 +49,8 @@ class SupervisedFork:
 
 
 def run_and_exit(*steps: Callable[[], None]) -> NoReturn:
-    """Call functions, and end this process without waiting for its other threads."""
+    """Call `steps` in order, then end this process without waiting for its other threads. After an
+    exception, print the traceback and exit with code 1."""
     code = 1
     try:
         for step in steps:

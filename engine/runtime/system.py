@@ -1,12 +1,12 @@
-"""The calls and files that only Linux has, each with its fallback for macOS.
+"""System calls and /proc files that only Linux has, each with a fallback for macOS.
 
 Other modules use only what both systems have; `tests/project/test_code_rules.py` lists the few
 exceptions. `tests/macos` runs the fallbacks on Linux, so they use portable calls where possible.
-The smallest jobs import this module, which is why its functions import what they need.
+Even the smallest jobs import this module, so its functions import what they need only when called.
 
-Cores and memory are those of the machine, less the limits of cgroups v1 and v2. A cgroup's limits
-also apply to its descendants, so the process's own cgroup and all its ancestors are read. Files
-that are missing or unreadable set no limit. `root` precedes every path, for tests.
+The cores and memory reported here respect the limits of cgroups v1 and v2. A cgroup's limits also
+apply to its descendants, so the process's own cgroup and all its ancestors are read. Files that are
+missing or unreadable set no limit. Tests pass `root` as a prefix for every path.
 """
 
 from __future__ import annotations
@@ -32,14 +32,16 @@ IPC_PATH_MAX = 107 if IS_LINUX else 103
 """Maximum bytes of a Unix socket's path, from `struct sockaddr_un`."""
 HAS_ABSTRACT_SOCKETS = IS_LINUX
 CAN_RESERVE_PORTS = IS_LINUX
-"""Whether a bound socket that does not listen leaves all connections to one that shares its port.
-macOS may choose the former, and then drops them."""
+"""Whether a port can be reserved with a bound socket that does not listen, while another socket
+listens on the same port. macOS may route connections to the socket that does not listen, and then
+drops them."""
 PEER_CLOSED = 0x2000 if IS_LINUX else 0x10
 """Event of a poller for a peer that has closed its end: EPOLLRDHUP, or POLLHUP."""
 NO_SIGPIPE = 0x4000 if IS_LINUX else 0
-"""MSG_NOSIGNAL. It only matters in a program that has made Python stop ignoring SIGPIPE."""
+"""Flag for `send` that prevents SIGPIPE (MSG_NOSIGNAL), or 0 on macOS. Python ignores SIGPIPE by
+default, so the flag matters only in programs that have changed that."""
 TCP_INFO = 11 if IS_LINUX else 0
-"""The socket option for Linux's `struct tcp_info`, or 0."""
+"""The socket option that returns Linux's `struct tcp_info`; 0 on systems without it."""
 _SOL_LOCAL, _LOCAL_PEERPID = 0, 2  # of macOS
 
 
@@ -64,7 +66,8 @@ def keepalive_options(idle: int, interval: int, count: int) -> list[tuple[int, i
 
 
 def peer_pid(connection: SocketType) -> int:
-    """Return the process at the other end of a Unix socket; on macOS 0 if it has disconnected."""
+    """Return the pid of the process at the other end of a Unix socket. On macOS, return 0 if that
+    process has disconnected."""
     import socket
 
     level = socket.SOL_SOCKET if IS_LINUX else _SOL_LOCAL
@@ -79,8 +82,11 @@ def peer_pid(connection: SocketType) -> int:
 
 
 def unnamed_file(label: str) -> IO[bytes]:
-    """Return an empty temporary file, in memory if the system and this build of Python have such
-    files; `label` shows in /proc. Raises OSError."""
+    """Return an empty temporary file that has no path. Raises OSError.
+
+    The file is in memory (a memfd) if the system and this build of Python support that; `label` is
+    then its name in /proc.
+    """
     if hasattr(os, "memfd_create"):
         try:
             return open(os.memfd_create(label), "w+b")
@@ -92,7 +98,7 @@ def unnamed_file(label: str) -> IO[bytes]:
 
 
 def allocate_file(fd: int, size: int) -> None:
-    """Give an empty file disk space that reads as zeros. Raises OSError."""
+    """Extend an empty file to `size` zero bytes and allocate their disk space. Raises OSError."""
     if IS_LINUX:
         os.posix_fallocate(fd, 0, size)
     else:
@@ -101,7 +107,8 @@ def allocate_file(fd: int, size: int) -> None:
 
 
 def start_writeback(fd: int, start: int, size: int) -> None:
-    """Let the disk begin to store a part of a file, if the system takes such advice."""
+    """Ask the kernel to start writing a range of a file to disk, without waiting for it. Do nothing
+    on systems without `posix_fadvise`."""
     if hasattr(os, "posix_fadvise"):
         os.posix_fadvise(fd, start, size, os.POSIX_FADV_DONTNEED)
 
@@ -130,7 +137,8 @@ def path_of(fd: int) -> str:
 # --- signals and exits ---------------------------------------------------------------------------
 
 PARENT_IS_A_THREAD = IS_LINUX
-"""Whether `parent_death_signal` follows the thread that started a child, and not its process."""
+"""Whether `parent_death_signal` fires when the thread that started the child ends, as on Linux, and
+not only when the whole parent process ends."""
 _SIGKILL = 9
 _PR_SET_CHILD_SUBREAPER = 36
 _GUARD = ("/bin/sh", "-c", 'read -r line || kill -9 "$0" 2>/dev/null')
@@ -139,7 +147,8 @@ _death_signal = bytearray(1)
 
 
 def has_pidfd() -> bool:
-    """Return whether a descriptor can stand for a process: on Linux 5.3, unless in a sandbox."""
+    """Return whether pidfds (descriptors that refer to a process) work here. They need Linux 5.3 or
+    later, and some sandboxes forbid them."""
     global _has_pidfd
     if _has_pidfd is None:
         try:
@@ -155,9 +164,11 @@ def has_pidfd() -> bool:
 
 
 def pidfd_open(pid: int) -> int:
-    """Return a descriptor that stands for a process. Raises OSError, always on macOS.
+    """Return a pidfd, a descriptor that refers to the process `pid`. Raises OSError on failure, and
+    always on macOS.
 
-    Python lacks the calls for pidfds if it was built for old versions of Linux, as conda's is.
+    If Python lacks `os.pidfd_open` because it was built for an old Linux, as conda's is, compiled
+    code makes the system call.
     """
     if hasattr(os, "pidfd_open"):
         return os.pidfd_open(pid)
@@ -208,18 +219,23 @@ def parent_death_signal(number: int) -> None:
 
 
 def guard_before_exec() -> Callable[[], None]:
-    """Return the child's part of `guard_program`, to be called between fork and exec. It is at most
-    one system call, and so needs no lock that another thread of the parent could have held."""
+    """Return a function that a child calls between fork and exec, so that Linux kills it when this
+    process dies. Use it together with `guard_program`.
+
+    The function makes at most one system call, so it needs no lock that another thread of the
+    parent could have held at the fork.
+    """
     from engine.kernels import process
 
     return lambda: process.parent_death_signal(_SIGKILL)
 
 
 def guard_program(pid: int) -> Callable[[], None]:
-    """Have a child that runs any program killed if this process dies. Call the result once, when
-    the child has ended.
+    """Have the child `pid`, which may run any program, killed if this process dies. Return a
+    function that cancels this; call it once, after the child has ended.
 
-    On Linux `guard_before_exec` has arranged that. On macOS a shell waits for the end of a pipe.
+    On Linux there is nothing to do, because `guard_before_exec` has arranged the kill. On macOS a
+    helper shell reads from a pipe to this process, and kills the child if the pipe closes.
     """
     if IS_LINUX:
         return lambda: None
@@ -262,8 +278,12 @@ def adopt_orphans() -> None:
 
 
 def unadopted_descendants() -> list[int]:
-    """Return the running processes that could outlive this one's children despite `adopt_orphans`:
-    on macOS its descendants, and the other members of the session that it leads."""
+    """Return the pids that the caller must clean up itself because `adopt_orphans` does not work on
+    this system.
+
+    On Linux the list is empty. On macOS it has the running descendants of this process, and the
+    other members of the session that this process leads.
+    """
     if IS_LINUX:
         return []
     import psutil
@@ -283,9 +303,11 @@ def unadopted_descendants() -> list[int]:
 # --- the machine and its limits ------------------------------------------------------------------
 
 UNLIMITED = 1 << 62
-"""Limits of this size or more mean "no limit": v1 then reports about 2**63 bytes."""
+"""Value from which a limit means "no limit". Without a limit, cgroups v1 report about 2**63
+bytes."""
 OPEN_FILES_MAX = 1 << 62 if IS_LINUX else 10240
-"""Highest soft limit of open files that is certain to be accepted below the hard one."""
+"""Highest soft limit of open files that the system is sure to accept, if the hard limit allows
+it."""
 CAN_PIN = IS_LINUX
 """Whether a process can be restricted to one core."""
 
@@ -380,7 +402,8 @@ def cpu_model() -> str:
 
 
 def boot_id() -> str:
-    """Return the ID of this boot, with which the monotonic clock began; "" on macOS."""
+    """Return the kernel's ID of the current boot, or "" on macOS. Readings of the monotonic clock
+    are comparable only within one boot."""
     return _text("/proc/sys/kernel/random/boot_id")
 
 
@@ -388,10 +411,11 @@ def boot_id() -> str:
 
 
 def read_activity(pid: int) -> tuple[str, int, int] | None:
-    """Return (state letter, ns on a core, ns waiting for one) of the process's main thread, or None
-    if it has ended.
+    """Return the scheduler's data on the main thread of a process, or None if the process has
+    ended: (state letter, nanoseconds spent running, nanoseconds spent waiting for a core).
 
-    Both times are 0 without scheduler statistics. On macOS the state is T (stopped), Z or S.
+    Both times are 0 if the kernel keeps no scheduler statistics. On macOS the state is T (stopped),
+    Z (zombie) or S (anything else).
     """
     if not IS_LINUX:
         import psutil
@@ -407,8 +431,8 @@ def read_activity(pid: int) -> tuple[str, int, int] | None:
 
 
 def thread_clocks() -> tuple[float, float, float]:
-    """Return the monotonic time, and the seconds that this thread has spent on a core and waiting
-    for one. The last is 0 without scheduler statistics, as on macOS."""
+    """Return three clocks in seconds: the monotonic time, this thread's CPU time, and the time that
+    this thread has waited for a core. The third is 0 without scheduler statistics, as on macOS."""
     from time import monotonic, thread_time
 
     def queued() -> float:
@@ -423,8 +447,11 @@ def thread_clocks() -> tuple[float, float, float]:
 
 
 def thread_states(pid: int) -> dict[tuple[int, ...], bytes]:
-    """Return the state letter of each thread in a process tree, such as R for runnable; none on
-    macOS. A key is a path in the tree: the processes from `pid` down, and then the thread."""
+    """Return the state letter, such as R for runnable, of each thread of a process and of its
+    descendants. The result is empty on macOS.
+
+    Each key lists the pids from `pid` down to the thread's process, and then the thread's ID.
+    """
     states: dict[tuple[int, ...], bytes] = {}
     paths: list[tuple[int, ...]] = [(pid,)]
     for path in paths:
@@ -436,8 +463,11 @@ def thread_states(pid: int) -> dict[tuple[int, ...], bytes]:
 
 
 def waits_for_a_thread(thread: int) -> bool | None:
-    """Return whether only another thread can end the sleep of this one, and no timer or device: it
-    waits for a child, a pipe, or a lock without a timeout. Returns None if that is unknown."""
+    """Return whether a sleeping thread can be woken only by another thread or process, not by a
+    timer or a device. Return None if that is unknown.
+
+    That is the case if it waits for a child process, for a pipe, or for a lock without a timeout.
+    """
     function = _read(f"/proc/{thread}/wchan")
     if function in (b"", b"0"):  # also while a thread that has just fallen asleep is in a run queue
         return None
@@ -453,15 +483,17 @@ def can_watch_threads() -> bool:
 
 
 def holds_write_lock(pid: int, fd: int) -> bool:
-    """Return whether a process has an exclusive lock on one of its open files; False on macOS."""
+    """Return whether the process `pid` holds an exclusive file lock through its descriptor `fd`.
+    Always False on macOS."""
     return b" WRITE " in _read(f"/proc/{pid}/fdinfo/{fd}")
 
 
 def read_usage(pid: int) -> tuple[float, int, int] | None:
-    """Return (processor seconds, resident bytes, their peak) of a process, or None if it has ended.
+    """Return (CPU seconds, resident bytes, peak resident bytes) of a process, or None if it has
+    ended.
 
-    On Linux the seconds include those of children that it has waited for. On macOS the current
-    bytes stand for the peak.
+    On Linux the seconds include those of children that it has waited for. macOS does not report the
+    peak, so the current size is returned in its place.
     """
     if not IS_LINUX:
         import psutil
@@ -479,7 +511,8 @@ def read_usage(pid: int) -> tuple[float, int, int] | None:
 
 
 def peak_memory_of(pid: int) -> int:
-    """Return the peak of `read_usage`, or 0 if the process has ended."""
+    """Return the peak resident memory of a process in bytes (on macOS, the current size), or 0 if
+    the process has ended."""
     if IS_LINUX:
         return _size_in(_read(f"/proc/{pid}/status"), b"VmHWM:")
     return usage[2] if (usage := read_usage(pid)) else 0
@@ -495,7 +528,7 @@ def own_peak_memory() -> int:
 
 
 def own_memory_figures(root: str = "") -> dict[str, int]:
-    """Return the sizes in the status of this process, such as "VmData:", in bytes."""
+    """Return the memory fields of /proc/self/status in bytes, by names such as "VmData:"."""
     lines = [
         line
         for line in _text(f"{root}/proc/self/status").splitlines()
@@ -505,8 +538,12 @@ def own_memory_figures(root: str = "") -> dict[str, int]:
 
 
 def own_usage() -> dict[str, int]:
-    """Return the processor time, memory and file descriptors of this process, for a monitor on
-    another host. If no descriptor is left to read them, the result has only their number."""
+    """Return the CPU time, resident memory and number of open descriptors of this process, for a
+    monitor on another host.
+
+    If the process has run out of descriptors and so cannot read /proc, only the number of
+    descriptors is returned.
+    """
     import errno
     import resource
     from time import process_time
@@ -606,10 +643,11 @@ def _cgroups(root: str, controller: str) -> Iterator[str]:
 
 
 def _ancestors(root: str, path: str, mounts: list[tuple[str, str]]) -> Iterator[str]:
-    """Yield the folders from that of the cgroup `path` up to its mount point.
+    """Yield the folder of the cgroup `path`, then those of its ancestors up to the mount point.
 
-    A mount shows one subtree of the hierarchy, and a container's shows only its own. `path` may lie
-    outside it, if the mount came from another cgroup namespace: then its top is the best guess.
+    A mount shows one subtree of the hierarchy; in a container that is only the container's own. If
+    the mount came from another cgroup namespace, `path` may lie outside that subtree. Then only the
+    mount point is yielded, as the best guess.
     """
     point, below = mounts[0][1], ""
     for top, where in sorted(mounts, key=lambda mount: len(mount[0])):
@@ -650,7 +688,8 @@ def _thread_folders(pid: int) -> list[str]:
 
 
 def _stat_fields(folder: str) -> list[bytes]:
-    """Return the fields from the state on. The name before them may contain parentheses."""
+    """Return the fields of the `stat` file in a folder of /proc, beginning with the state letter.
+    The process name before them is skipped; it may contain parentheses."""
     return _read(f"{folder}/stat").rpartition(b")")[2].split()
 
 

@@ -14,19 +14,25 @@ VARIABLES = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")
 INTERVAL_SECONDS = 1.0
 """Longest time between two looks at the health of the process."""
 EXTENSION_USEC = 30_000_000
-"""Time that a starting process requests again and again, beyond the unit's timeout."""
+"""Extension of the unit's start timeout, in microseconds, that the process requests repeatedly
+until it is ready."""
 SEND_SECONDS = 1.0
 """Longest wait for space in the queue of the socket."""
 
 
 def without_systemd(variables: Mapping[str, str]) -> dict[str, str]:
-    """Return an environment for a child process, which must not notify in place of its parent."""
+    """Return the environment variables without systemd's notification variables, so that a child
+    process cannot notify systemd in place of its parent."""
     return {name: value for name, value in variables.items() if name not in VARIABLES}
 
 
 class SystemdNotifier:
-    """Sends the status of `health` while the block runs, extends the start timeout until `ready`,
-    and feeds the watchdog unless the loop is stuck. Does nothing without `$NOTIFY_SOCKET`."""
+    """Context manager whose thread keeps systemd informed. It does nothing without
+    `$NOTIFY_SOCKET`.
+
+    The thread sends the status line of `health`, extends the start timeout until `ready` is called,
+    and feeds the watchdog unless the event loop is stuck.
+    """
 
     def __init__(self, health: Health) -> None:
         self._health = health

@@ -1,6 +1,8 @@
-"""Plain TCP ports beside the ZeroMQ endpoints: `[HOST:]PORT` flags, binding and reserving.
+"""Plain TCP ports, for servers that do not use ZeroMQ: parsing `[HOST:]PORT` flags, binding and
+reserving.
 
-`users` names those who connect, such as "Redis clients", for error messages.
+The argument `users` of these functions says in error messages what the port is for, such as "Redis
+clients".
 """
 
 from __future__ import annotations

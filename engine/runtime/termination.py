@@ -38,10 +38,12 @@ def flush_streams() -> None:
 
 
 def interrupt_at_exit() -> None:
-    """Make this process end by SIGINT instead of an exit code, once its program has finished.
+    """Make this process kill itself with SIGINT when it exits, so that its parent sees that Ctrl-C
+    ended it.
 
-    The C library raises the signal after Python's shutdown. A function of `atexit` would run before
-    those that were registered earlier, and before open files are flushed.
+    The signal is raised by an exit handler of the C library, after Python has shut down. A handler
+    in Python's `atexit` would run too early: before handlers that were registered earlier, and
+    before open files are flushed.
     """
     try:
         import ctypes
@@ -53,9 +55,10 @@ def interrupt_at_exit() -> None:
 
 
 class Termination:
-    """Context in which SIGTERM unwinds the stack instead of ending the process at once.
+    """Context in which SIGTERM raises `Terminated`, so that the stack unwinds, instead of ending
+    the process at once.
 
-    Only in this process: one that is forked meanwhile has the handler that was set before.
+    A child that is forked inside the context gets the SIGTERM handler that was set before it.
     """
 
     def __enter__(self) -> None:
@@ -74,7 +77,8 @@ def _terminate(signum: int, frame: object) -> None:
 
 
 class Hangup:
-    """Context in which SIGHUP unwinds the stack too, unless it is ignored, as after `nohup`."""
+    """Context in which SIGHUP raises `Terminated`, so that the stack unwinds. It does nothing if
+    SIGHUP already has a handler or is ignored, as under `nohup`."""
 
     def __enter__(self) -> None:
         self._is_set = is_main_thread() and signal.getsignal(signal.SIGHUP) == signal.SIG_DFL
@@ -94,10 +98,10 @@ def _hang_up(signum: int, frame: object) -> None:
 
 
 class _Fork:
-    """Gives forked processes the handler of SIGTERM that was set before `Termination`.
+    """Fork hooks that give a child the SIGTERM handler that was set before `Termination`.
 
-    The signal is blocked around a fork: until Python has set up the child, it drops signals that
-    have handlers, and a parent that has sent one would wait forever.
+    SIGTERM is blocked during the fork. Otherwise Python would drop a signal that arrives before it
+    has set up the child, and the parent that sent it would wait forever for the child to exit.
     """
 
     def __init__(self) -> None:

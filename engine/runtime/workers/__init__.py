@@ -1,7 +1,11 @@
-"""Worker processes. `supervisor` starts all of them and reports their exits, and `fresh_process` is
-its blocking interface for one process.
+"""Starting and supervising worker processes.
 
-`zygote` and `process_starters` are the ways to start them, and `zygote_process` is the process that
-forks them. `process_copy` makes a zygote that is a copy of a user's program; `threads` and
-`descriptors` find out whether that is safe. `progress_pages` is shared memory with their progress.
+* `supervisor`: starts the workers and reports their exits
+* `fresh_process`: blocking interface to a supervisor, for a single process
+* `process_starters`: starts each worker as a new interpreter
+* `zygote`, `zygote_process`: start workers quickly, by forking them from a template process, the
+  zygote
+* `process_copy`: makes a zygote by forking the user's program; `threads` and `descriptors` check
+  whether that is safe
+* `progress_pages`: shared memory in which workers publish their progress
 """

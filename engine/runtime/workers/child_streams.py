@@ -1,6 +1,7 @@
-"""Gives child processes the `sys.stdout` and `sys.stderr` of a program, even if these are no files.
+"""Forwarding of the output of child processes to the program's `sys.stdout` and `sys.stderr`.
 
-In a notebook, or under `contextlib.redirect_stdout`, their output passes through the program.
+In a notebook, or under `contextlib.redirect_stdout`, these streams are not files that a child could
+inherit. The children then write to pipes, which the program copies to the streams.
 """
 
 from __future__ import annotations
@@ -14,14 +15,19 @@ from typing import Any
 
 
 def is_file(stream: Any) -> bool:
-    """Return whether a text stream writes to a descriptor, and does nothing else."""
+    """Return whether a stream is an ordinary text file with a descriptor, and not a substitute such
+    as a notebook's stdout."""
     with suppress(OSError, ValueError):
         return isinstance(stream, io.TextIOWrapper) and stream.fileno() >= 0
     return False
 
 
 class ChildStreams:
-    """`descriptors` are for the children. Call `relay` when one of `readers` is readable."""
+    """The stdout and stderr to give to child processes, as the pair `descriptors`.
+
+    Where the program's own stream is not a file, the children get a pipe. Call `relay` whenever one
+    of the descriptors in `readers` is readable.
+    """
 
     def __init__(self) -> None:
         self.readers: dict[int, tuple[Any, codecs.IncrementalDecoder, int]] = {}
@@ -39,13 +45,14 @@ class ChildStreams:
         return writer
 
     def relay(self) -> None:
-        """Write what the children have printed; never waits for them."""
+        """Copy what the children have written to the pipes into the program's streams, without
+        blocking."""
         for reader, (stream, decoder, _) in self.readers.items():
             with suppress(BlockingIOError, ValueError):  # nothing yet, or a closed stream
                 stream.write(decoder.decode(os.read(reader, 1 << 20)))
 
     def close(self) -> None:
-        """Write the rest, and close the pipes."""
+        """Relay the children's remaining output, and close the pipes."""
         self.relay()
         for reader, (_, _, writer) in self.readers.items():
             os.close(reader)

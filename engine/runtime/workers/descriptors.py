@@ -1,4 +1,5 @@
-"""The files and connections of this process, which a fork shares with it."""
+"""Inspection of this process's open files and connections, to find those that a forked child cannot
+safely share with it."""
 
 from __future__ import annotations
 
@@ -41,7 +42,9 @@ class Descriptor(Record):
         return f"/proc/self/fd/{self.number}"
 
     def can_be_copied(self) -> bool:
-        """Return whether a fork can use it without disturbing other processes."""
+        """Return whether a forked child can use this descriptor without disturbing other processes.
+        That holds for a character device, a folder, and a read-only file that the child can open
+        again."""
         if self.is_read_file:
             return os.access(self.link, os.R_OK)
         return stat.S_ISCHR(self.mode) or stat.S_ISDIR(self.mode)
@@ -73,7 +76,8 @@ def list_descriptors() -> list[Descriptor]:
 
 
 def reopen(descriptor: Descriptor, position: int) -> None:
-    """Give a file that is only read a position that no other process shares. Raises OSError."""
+    """Reopen a read-only file under the same descriptor number and seek to `position`, so that its
+    offset is not shared with other processes. Raises OSError."""
     own = os.open(descriptor.link, os.O_RDONLY)
     try:
         os.lseek(own, position, os.SEEK_SET)
@@ -83,10 +87,11 @@ def reopen(descriptor: Descriptor, position: int) -> None:
 
 
 def exclusive_descriptors(descriptors: list[Descriptor]) -> dict[int, str]:
-    """Describe, by number, the descriptors through which one fork could read another's data.
+    """Find the descriptors that forked workers must not share, because one worker could read data
+    meant for another. Return a description of each, by descriptor number.
 
     These are connections to servers, pipes to child processes, and files that are both read and
-    written at a position.
+    written at their current offset.
     """
     return (
         _connections(one for one in descriptors if stat.S_ISSOCK(one.mode))

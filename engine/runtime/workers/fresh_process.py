@@ -23,13 +23,14 @@ from engine.runtime.workers.zygote import inherited_state
 
 
 class FreshProcess:
-    """Process that calls `function(*descriptors, *arguments)` and exits, like a `SupervisedFork`.
+    """Process that calls `function(*descriptors, *arguments)` and exits.
 
-    `function` is a name from `import_name`, and `arguments` are plain values, whose lists arrive as
-    tuples. The process has this one's folder and import path, its environment with further
-    `variables`, and `streams` as stdout and stderr.
+    `function` is a name from `import_name`. `arguments` must be plain values; lists arrive as
+    tuples. The process gets the caller's working directory, import path and environment, plus
+    `variables`. `streams` are its stdout and stderr.
 
-    It is a helper of `supervisor`, or else a new process with the hash seed `HASH_SEED`.
+    If `supervisor` is given, it starts the process with `start_helper`. Otherwise the process
+    shares no state with the caller, and has the hash seed `HASH_SEED`.
     """
 
     def __init__(
@@ -62,7 +63,8 @@ class FreshProcess:
             self._supervisor.kill(self._node)
 
     def reap(self) -> int:
-        """Wait for the process to exit; return its exit code, or minus the signal."""
+        """Wait for the process to exit. Return its exit code, or the negated number of the signal
+        that killed it."""
         has_exited(self.sentinel, -1)
         os.close(self.sentinel)
         with _lock:
@@ -91,20 +93,23 @@ def _surroundings(variables: dict[str, str]) -> tuple[Any, ...]:
 # --- the zygote of this program ------------------------------------------------------------------
 
 _lock = allocate_lock()
-"""Lets the threads of a program use a supervisor in turns."""
+"""Lock that a thread holds while it uses a supervisor, because supervisors are not thread-safe."""
 _shared: dict[Supervisor, object] = {}
-"""The supervisors of new processes, each with the `inherited_state` at its start."""
+"""The supervisors that `FreshProcess` uses by default. Each is mapped to the `inherited_state`
+(user, limits and so on) that this process had when the supervisor was created."""
 _running: set[FreshProcess] = set()
 
 
 def start_zygote(modules: tuple[str, ...]) -> None:
-    """Let the zygote start in the background. It imports `modules`, which must start no threads."""
+    """Start the zygote, the process that forks each `FreshProcess`, in the background. It imports
+    `modules`, which must start no threads."""
     with _lock:
         _shared_supervisor(modules)
 
 
 def stop_zygote() -> None:
-    """End the zygote, unless one of its processes still runs."""
+    """End the zygote that forks each `FreshProcess`, unless a process that it forked is still
+    running."""
     with _lock:
         _close_unused()
 
@@ -128,7 +133,8 @@ def _shared_supervisor(modules: tuple[str, ...]) -> Supervisor:
 
 
 def _forget_zygotes() -> None:
-    """Leave the zygotes to the parent, in a forked copy of the program."""
+    """Drop the connections to the zygotes in a forked child of this program. The zygotes keep
+    serving the parent."""
     global _lock
     _lock = allocate_lock()
     for supervisor in _shared:

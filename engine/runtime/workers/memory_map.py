@@ -17,7 +17,8 @@ class Region(Record):
 
 
 class MemoryMap:
-    """The map at one moment. It has thousands of lines, so only those in question are parsed."""
+    """Snapshot of /proc/self/maps. The file has thousands of lines, so each method parses only
+    those that it needs."""
 
     def __init__(self) -> None:
         with open("/proc/self/maps", "rb") as file:

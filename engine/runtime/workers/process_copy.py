@@ -1,4 +1,5 @@
-"""Forks a user's program so that the copy neither finishes nor disturbs the program's own work."""
+"""Forking of a user's program in such a way that the child does not run the program's finalizers,
+write its buffered output or otherwise disturb it."""
 
 from __future__ import annotations
 
@@ -16,20 +17,24 @@ from engine.runtime.workers.zygote import Fork
 from engine.waiting import wait_until
 
 _USER_SIGNALS = (signal.SIGALRM, signal.SIGVTALRM, signal.SIGPROF, signal.SIGUSR1, signal.SIGUSR2)
-"""Signals whose handlers a job may rely on, as for a time limit."""
+"""Signals whose handlers are restored in forked workers, because a job may rely on them, for
+example for a time limit."""
 _replaced: list[object] = []
-"""Objects of the program that the copy no longer uses. Their finalizers must not run here."""
+"""Objects of the user's program that the forked child has replaced. They are kept alive so that
+their finalizers do not run in the child."""
 
 
 class ProcessState:
-    """The positions of the files that this process reads, and its handlers of signals."""
+    """Snapshot of what forked workers must restore: the offsets in the files that this process
+    reads, and the signal handlers that a job may rely on."""
 
     def __init__(self) -> None:
         self._positions = {one: one.position() for one in list_descriptors() if one.is_read_file}
         self._handlers = {number: signal.getsignal(number) for number in _USER_SIGNALS}
 
     def restore(self) -> None:
-        """Give a forked worker this state, with positions that no other process shares."""
+        """Restore the recorded file offsets and signal handlers in a forked worker. The files are
+        reopened, so that the offsets are not shared with other processes."""
         for descriptor, position in self._positions.items():
             with suppress(OSError):  # a job that uses such a file gets no copy
                 if os.readlink(descriptor.link) == descriptor.path:
@@ -40,7 +45,8 @@ class ProcessState:
 
 
 def fork_copy(title: str, run: Callable[[], None]) -> Fork:
-    """Call `run` in a copy of this process."""
+    """Fork this process, and call `run` in the child after detaching the child from the program's
+    streams, log buffers, event loop and child processes."""
 
     def run_in_copy() -> None:
         gc.freeze()  # or a collection would run the finalizers of the program's garbage
@@ -68,7 +74,8 @@ def _collection_paused() -> Iterator[None]:
 
 @contextmanager
 def _history_paused() -> Iterator[None]:
-    """Keep IPython from saving a cell, since its thread holds the locks of SQLite meanwhile."""
+    """Keep IPython's history thread from saving a cell during a fork. While it saves, it holds
+    SQLite's locks, which would stay locked in the child."""
     history: Any = getattr(_ipython_shell(), "history_manager", None)
     with ExitStack() as stack:
         if hasattr(history, "_stop_thread"):
@@ -83,9 +90,10 @@ def _history_paused() -> Iterator[None]:
 
 
 def _wait_for_wakeup(thread: Any) -> None:
-    """Wait until IPython's thread has cleared the flag that wakes it.
+    """Wait until IPython's history thread has cleared the flag that wakes it.
 
-    IPython sets the same flag to end the thread, which misses that if it clears the flag later.
+    Before a fork, IPython sets the same flag to end the thread. If the thread were still about to
+    clear the flag, it would miss that request.
     """
     if thread is not None:
         wait_until(lambda: not (thread.save_flag.is_set() and thread.is_alive()), None, poll=0.001)
@@ -98,7 +106,8 @@ def _ipython_shell() -> Any:
 
 
 def _use_own_streams() -> None:
-    """Read nothing from stdin, and print to descriptors, which the program can relay."""
+    """In a forked child, redirect stdin from /dev/null, and replace a stdout or stderr that is not
+    a file by the original stream, whose output the parent can relay."""
     with open(os.devnull, "rb") as nothing:
         os.dup2(nothing.fileno(), 0)
     for name in ("stdout", "stderr"):
@@ -111,7 +120,8 @@ def _use_own_streams() -> None:
 
 
 def _display_as_text() -> None:
-    """Let IPython's `display` print its text, since only the program can send to the notebook."""
+    """Make IPython's `display` print plain text in a forked child, because only the parent process
+    can send to the notebook."""
     if shell := _ipython_shell():
         _replaced.append(shell.display_pub)
         publisher = sys.modules["IPython.core.displaypub"].DisplayPublisher
@@ -135,7 +145,8 @@ def _leave_event_loop() -> None:
 
 
 def _leave_multiprocessing() -> None:
-    """Forget the program's children, and allow new ones even in the worker of a pool."""
+    """Reset `multiprocessing` in a forked child: forget the parent's children, and allow new ones
+    even if the parent is a daemonic pool worker."""
     if processes := sys.modules.get("multiprocessing.process"):
         _replaced.extend(processes._children)
         processes._children.clear()

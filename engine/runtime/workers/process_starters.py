@@ -24,11 +24,11 @@ PACKET_MAX = 1 << 16
 
 
 class Launch(Record):
-    """The work of a process: it calls `target(node, address, arguments)`."""
+    """Request to start a process that calls `target(node, address, arguments)`."""
 
     node: int
     target: str
-    """A name from `import_name`."""
+    """The entry function of the process, as "module:name" (see `import_name`)."""
     address: str
     arguments: tuple[Any, ...]
     title: str
@@ -41,7 +41,8 @@ class Launch(Record):
 
 
 class ChildStarted(Record):
-    """A process runs. `fd` (to be closed by the receiver) becomes readable when it has exited."""
+    """Event: a process has started. `fd` becomes readable when the process exits; the receiver of
+    the event must close it."""
 
     node: int
     pid: int
@@ -49,8 +50,8 @@ class ChildStarted(Record):
 
 
 class ChildExited(Record):
-    """A process was reaped, or never started; `code` as in `engine.sansio.ProcessExited`.
-    `peak_memory` is in bytes."""
+    """Event: a process was reaped, or could not be started. `code` is as in
+    `engine.sansio.ProcessExited`, and `peak_memory` is in bytes."""
 
     node: int
     code: int
@@ -70,7 +71,8 @@ class Starter(Protocol):
         """Request the exit code of a process that has exited; `ChildExited` follows."""
 
     def events(self) -> list[ChildStarted | ChildExited] | None:
-        """Return new events; never blocks. None: this starter has died."""
+        """Return the new events without blocking, or None if the process behind this starter has
+        died."""
 
     def filenos(self) -> tuple[int, ...]:
         """Return descriptors that become readable when there may be events."""
@@ -79,13 +81,14 @@ class Starter(Protocol):
         """Close this process's ends of all channels, and leave the processes running."""
 
     def close(self) -> None:
-        """Release everything; all processes have been killed."""
+        """Release the starter's resources. The caller must have killed all its processes before."""
 
 
 class SpawnStarter:
-    """Starts a fresh interpreter for each process: slower by 0.1 s, but works everywhere.
+    """Starter that runs a new interpreter for each process. That is 0.1 s slower than a fork, but
+    works everywhere.
 
-    The caller's `__main__` is not imported again: a script without a `__main__` guard is safe.
+    The caller's `__main__` is not imported again, so a script without a `__main__` guard is safe.
     """
 
     def __init__(self, seed: int | None = None) -> None:

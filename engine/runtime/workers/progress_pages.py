@@ -19,7 +19,8 @@ PAGE_BYTES = WORDS * 8
 
 
 class ProgressPages:
-    """The mapped file. Views from `slot` keep it mapped, also after `close`."""
+    """Memory-mapped file with one page of progress counters for each worker. A view from `slot`
+    keeps the file mapped, even after `close`."""
 
     def __init__(self, fd: int, size: int) -> None:
         self._words = memoryview(mmap.mmap(fd, size)).cast("Q")

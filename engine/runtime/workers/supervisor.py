@@ -1,7 +1,8 @@
-"""Supervisor of worker processes: starts them, reports exits at once, leaves none behind.
+"""Supervisor of worker processes: starts them, reports exits at once, and leaves none behind.
 
-On Linux, workers are forked by a zygote (`engine.runtime.workers.zygote`, 1-2 ms each). It needs a
-process that can be copied, or a hash seed. Otherwise each worker is a fresh interpreter
+On Linux, workers are forked from a template process, the zygote (`engine.runtime.workers.zygote`,
+1-2 ms each). The zygote is a fork of this process if forking is safe, or a new interpreter if a
+hash seed is given. In all other cases each worker is a new interpreter
 (`engine.runtime.workers.process_starters`, 0.1 s each).
 """
 
@@ -34,7 +35,8 @@ from engine.sansio import ProcessExited
 __all__ = ["Supervisor", "parent_pipe"]
 
 HELPER_TRIES = 5
-"""Requests for one helper; a request is lost if the zygote is killed before it answers."""
+"""Number of attempts to start a helper process. An attempt fails if the zygote is killed before it
+answers."""
 
 
 class _Child(Record):
@@ -43,23 +45,26 @@ class _Child(Record):
 
 
 class Supervisor(Closeable):
-    """Worker processes by node number. To be used by one thread, which must outlive them.
+    """Starts, kills and reaps worker processes, which are identified by node numbers.
 
-    Each worker runs `target(node, address, arguments)`, which must be importable; import the
-    modules that it needs before. `method` is "fork", "spawn" or "" for the fastest one that is safe
-    here. Create the supervisor before threads and sockets. `ps` shows `name` (of the job).
-    `address` may be set later, for workers still to be started.
+    Use it from one thread, which must outlive the workers, and create it before any threads and
+    sockets.
 
-    With `hash_seed`, `hash("word")` is the same in all workers, replacements included. A fresh
-    interpreter then forks the workers: it starts in the background, and has none of the threads,
-    files and modules of this process. `modules` are imported once, where workers are forked, and
-    shared by them.
+    Each worker runs `target(node, address, arguments)`. `target` must be importable; import the
+    modules that it needs beforehand. `address` may be set later, for workers that are still to be
+    started. `method` is "fork", "spawn", or "" for the fastest method that is safe here. `name` is
+    the job's name, for `ps` to show.
 
-    With `copy`, that function forks the zygote from this process, and again if the zygote dies.
-    Without it, fresh interpreters replace a dead zygote.
+    With "fork", workers are forked from a template process, the zygote. It imports `modules` once,
+    and the workers share them. With `hash_seed`, `hash("word")` is the same in all workers,
+    replacements included. The zygote is then a new interpreter, which starts in the background and
+    has none of the threads, files and modules of this process.
 
-    A *helper* is a further process that is started in the same way, but with a target of its own
-    and by calls that block. `events` does not report it.
+    `copy` is a function that forks the zygote from this process; it is called again if the zygote
+    dies. Without `copy`, workers start as new interpreters once the zygote has died.
+
+    A *helper* is a further process that is started in the same way, but has a target of its own.
+    The calls for helpers block, and `events` does not report them.
     """
 
     def __init__(
@@ -92,13 +97,14 @@ class Supervisor(Closeable):
         self._closed = False
         self._owner = os.getpid()
         self._exit_codes: dict[int, int] = {}
-        """The exits that are not reported yet, by node."""
+        """Exit codes that have not been returned to the caller yet, by node number."""
         self._helper_nodes = count(-1, -1)
         self._hash_seed, self._copy = hash_seed, copy
         self._modules = (target.__module__, *modules) if target else modules
         self.method = "fork" if method != "spawn" and (forkable or fresh) else "spawn"
         self._starter: Starter | None = self._create_starter()
-        """None from the death of a zygote until the next start."""
+        """The object that starts processes. It is None after a zygote has died, until the next
+        process is requested."""
         atexit.register(self.close)
 
     def _create_starter(self) -> Starter:
@@ -164,7 +170,8 @@ class Supervisor(Closeable):
         self._children.clear()
 
     def disconnect(self) -> None:
-        """Leave the workers to the parent; for a fork of the process that has started them."""
+        """Close the channels to the workers without ending them. Call it in a forked child of the
+        process that owns this supervisor."""
         if self._starter is not None:
             self._starter.disconnect()
 
@@ -173,7 +180,8 @@ class Supervisor(Closeable):
     def start_helper(
         self, target: Target, title: str, descriptors: tuple[int, ...]
     ) -> ChildStarted:
-        """Start a process whose arguments are its copies of `descriptors`. Raises OSError."""
+        """Start a process that is not a worker, and block until it runs. `target` receives copies
+        of `descriptors` as its arguments. Raises OSError."""
         for _ in range(HELPER_TRIES):
             node = next(self._helper_nodes)
             self._launch(Launch(node, import_name(target), "", (), title), descriptors)
@@ -186,7 +194,8 @@ class Supervisor(Closeable):
         raise OSError("a process for the job cannot be started")
 
     def reap_helper(self, node: int) -> int:
-        """Wait for a helper to exit; return its exit code, or minus the signal."""
+        """Wait for a process from `start_helper` to exit. Return its exit code, or the negated
+        number of the signal that killed it."""
         while node not in self._exit_codes:
             self._wait_and_update()
         return self._exit_codes.pop(node)

@@ -1,8 +1,9 @@
-"""Finds the threads that a copy of this process would miss, on Linux.
+"""Detection of threads that make it unsafe to fork this process, on Linux.
 
-A fork has only the thread that called it. Code that hands work to another thread waits forever
-there, and so does code that needs a lock which another thread held. So every thread counts, except
-those listed here: they serve only the original process, or their library starts new ones in a fork.
+A forked child has only the thread that called `fork`. In the child, code that hands work to another
+thread waits forever, and so does code that needs a lock which another thread held. So every other
+thread makes a fork unsafe, except the kinds listed here: they serve only the parent, or their
+library starts new threads in the child.
 """
 
 from __future__ import annotations
@@ -18,15 +19,18 @@ from engine.runtime.workers.thread_pools import end_openblas_threads, end_openmp
 from engine.waiting import wait_until
 
 _SAFE_MODULES = ("ipykernel.", "IPython.core.history", "tqdm._monitor", "zmq.utils.garbage")
-"""Modules whose Python threads a copy does not need: those of Jupyter, and of progress bars."""
+"""Modules whose Python threads do not make a fork unsafe, because the child does not need them:
+those of Jupyter, progress bars and pyzmq's garbage collector."""
 _SAFE_NAMES = ("jemalloc_bg_thd", "ZMQbg/")
-"""Names of compiled threads. Those of ZeroMQ serve only sockets, which a job may not share."""
+"""Name prefixes of native threads that do not make a fork unsafe. ZeroMQ's threads serve only its
+sockets, which a job may not share with its workers anyway."""
 _SAFE_LIBRARIES = ("libarrow.so", "libopenblas", "libscipy_openblas", "fsync_thread.")
-"""Libraries whose threads have no name, and are safe while they wait for work."""
+"""Libraries whose unnamed threads do not make a fork unsafe, as long as these threads are idle."""
 _SYSTEM_LIBRARIES = ("libc.", "libc-", "libpthread", "libstdc++", "libgcc", "ld-", "[vdso]")
 _BUSY = "a busy thread of a library"
 BUSY_SECONDS = 2.0
-"""Time that a compiled thread gets to fall asleep or to end; pools spin after their last work."""
+"""Time to wait for a running native thread to sleep or end before it counts as making a fork
+unsafe. Thread pools spin for a while after their last work."""
 _STACK_BYTES = 2048
 _EXITING = 0x4
 """The kernel's flag PF_EXITING."""
@@ -38,7 +42,8 @@ def can_list_threads() -> bool:
 
 
 def missed_thread() -> str:
-    """Describe a thread that a copy would miss, as in "the thread polars-0"; or return ""."""
+    """Describe a thread that a forked child might need but would not have, as in "the thread
+    polars-0". Return "" if there is none."""
     others = {*map(int, os.listdir("/proc/self/task"))} - {get_native_id()}
     for thread in _python_threads():
         if thread.native_id in others and not _module_of(thread).startswith(_SAFE_MODULES):
@@ -68,7 +73,8 @@ def _module_of(thread: Any) -> str:
 
 
 def _missed_among(threads: set[int], memory: MemoryMap) -> str:
-    """Describe the first compiled thread that is not safe. `_BUSY` has the lowest priority."""
+    """Describe the first of these native threads that makes a fork unsafe, or return "". `_BUSY` is
+    returned only if running threads are the only obstacle."""
     result = ""
     for thread in sorted(threads):
         try:

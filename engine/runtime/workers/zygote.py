@@ -85,13 +85,15 @@ class Fork(SupervisedFork):
 
 
 ForkFunction = Callable[[str, Callable[[], None]], Fork]
-"""`Fork`, or a function that calls it with these arguments: a title, and the work of the child."""
+"""Type of a function that forks a zygote, given the process title and the function to run in the
+child. It is `Fork` itself or a wrapper around it."""
 
 
 class ZygoteStarter:
-    """Main process's side. With a `seed` the zygote is a fresh interpreter, else made by `fork`.
+    """Starter that creates a zygote process and sends it requests to fork workers.
 
-    The zygote imports `modules` before it forks workers, which then share them.
+    With a hash `seed` the zygote is a new interpreter; otherwise the function `fork` forks it from
+    this process. The zygote imports `modules` before it forks workers, which then share them.
     """
 
     def __init__(self, seed: int | None, modules: tuple[str, ...], fork: ForkFunction) -> None:
@@ -194,8 +196,8 @@ class ZygoteStarter:
 
 
 def _receive(channel: socket.socket) -> tuple[bytes, int]:
-    """Return a packet and the descriptor that came with it, or -1. BlockingIOError; b"" at the
-    end."""
+    """Return the next packet and the descriptor that came with it (-1 if none). The packet is b""
+    if the channel is closed. Raises BlockingIOError if no packet has arrived."""
     # Not socket.recv_fds: before 3.12 it ignores its flags, and the descriptor has no CLOEXEC.
     ancillary_bytes = socket.CMSG_SPACE(struct.calcsize("i"))
     flags = socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC
