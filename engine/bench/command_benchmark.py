@@ -1,7 +1,9 @@
-"""Benchmark of shell commands: its rounds, its comparison and its report.
+"""Benchmark of shell commands (`engine bench run`): runs them, compares them and builds the report.
 
-CPU time is compared in duets. Memory, waits and parallelism are taken from turns, since a command
-that sees one core may start fewer threads. The critical path combines both.
+CPU time is compared in duets, in which the commands run at the same time on one core. Memory,
+waiting time and parallelism are measured while each command runs alone ("in turns"), since a
+command that sees only one core may start fewer threads. Both kinds of run go into the critical
+path, the estimated elapsed time on an idle machine.
 """
 
 from __future__ import annotations
@@ -25,12 +27,14 @@ from engine.mapreduce.units import plural
 from engine.runtime.system import usable_cores
 
 HIDDEN_SHARE = 0.05
-"""Loss beyond the threshold that other load may hide, which leaves room for errors of sampling."""
+"""Relative slowdown beyond the threshold that is tolerated before the report warns that other load
+may hide waits. It leaves room for sampling errors."""
 WARM_UP_FACTOR, WARM_UP_SECONDS = 3, 0.03
-"""A warm-up has done other work than the rounds if its CPU time exceeds theirs by both."""
+"""The report warns that the warm-up did more work than the timed runs if its CPU time exceeds
+`WARM_UP_FACTOR` times their median, plus `WARM_UP_SECONDS`."""
 SAMPLED_MB_MIN = 300
-"""The threshold for sampled memory is relative to at least this, since small peaks depend on the
-moments of the samples."""
+"""Sampled memory peaks below this many MB are compared as if they had this size: the threshold is
+taken relative to it. Small peaks vary too much with the timing of the samples."""
 SHORT_SECONDS = 0.01
 LINGERING_SECONDS = 0.1
 VERDICT_METRICS = {
@@ -41,7 +45,8 @@ VERDICT_METRICS = {
 
 
 class CommandBenchmark:
-    """Measures commands with each value of a parameter, and compares each with the first."""
+    """Benchmark that measures shell commands for each value of a parameter, and compares every
+    further command with the first command."""
 
     def __init__(
         self,
@@ -61,12 +66,14 @@ class CommandBenchmark:
         self.rounds = RoundRunner(self._groups, self._groups, method, work, progress)
 
     def run(self, total: int | None) -> None:
-        """Play `total` rounds, or the default. Raises EngineError if a command fails."""
+        """Run `total` rounds, or with None as many as `schedule.play_rounds` chooses. Raises
+        EngineError if a command fails."""
         with self.rounds.interruptible():
             play_rounds(self.rounds, total, self._is_decided)
 
     def report(self, machine: dict[str, Any], busy: list[str]) -> Report:
-        """Return the report; `busy` are the warnings from before the runs."""
+        """Return the report of the finished rounds. `busy` has the warnings about other load on the
+        machine that were collected before the first run."""
         commands, last = self._commands, self._groups[-1]
         cases = [_case(program, group) for group in self._groups for program in group]
         settings: dict[str, Any] = {f"command {one.name}": one.text for one in commands}
@@ -101,7 +108,8 @@ class CommandBenchmark:
         return Comparison(changes, [])
 
     def _is_decided(self) -> bool:
-        """Return whether each row has a verdict, or a doubt that more rounds cannot remove."""
+        """Return whether the benchmark can stop: for every compared case, more rounds would not
+        change the verdict."""
         for comparison in self._compare().by_case().values():
             is_noisy = any(one.verdict == "unknown" and not one.doubt for one in comparison.judged)
             if is_noisy and comparison.verdict != "worse":
@@ -197,7 +205,8 @@ def _serial_share(program: CommandProgram) -> float | None:
 
 
 def _pairs(first: CommandProgram, other: CommandProgram, threshold: float) -> list[MetricPair]:
-    """Return the metrics by which a command is compared with the first."""
+    """Return the pairs of metrics by which the command `other` is compared with the command
+    `first`."""
     case, versions = other.case, (first, other)
     old_cpu, new_cpu = (cost_metrics(one.duets or one.turns)[0] for one in versions)
     old_alone, old_peak, old_largest = cost_metrics(first.turns)
@@ -222,8 +231,12 @@ def _path(program: CommandProgram) -> Metric:
 
 
 def _may_hide_waits(first: CommandProgram, other: CommandProgram, threshold: float) -> bool:
-    """Return whether `other` might be too slow without load, which has stretched the work beside
-    its waits. It would take no longer than its fastest run, nor than its path and those waits."""
+    """Return whether load on the machine may hide that `other` is slower than `first`.
+
+    Load prolongs computation, which can then overlap waits that would add to the elapsed time on an
+    idle machine. The idle time of `other` has two upper bounds: its fastest run, and its critical
+    path plus the overlapped waits. The result is true only if both bounds exceed the threshold.
+    """
     factor = 1 + threshold + HIDDEN_SHARE
     old = zip(_concurrencies(first), first.turns, strict=True)
     allowed = factor * median(one.path(run.measurement.cpu) for one, run in old)

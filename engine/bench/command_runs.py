@@ -35,7 +35,7 @@ class Command(Record):
 
 
 class CommandProgram(Program):
-    """A command with one value of the parameter."""
+    """A shell command to benchmark, with one value of the benchmark's parameter filled in."""
 
     samples_threads = True
 
@@ -73,7 +73,8 @@ class CommandProgram(Program):
 
 
 def _in_shell(text: str) -> list[str]:
-    """Return a command that fails if any of its steps fails; with bash, also inside a pipeline."""
+    """Return the arguments that run `text` in a shell which stops at the first failing step. With
+    bash, a failure inside a pipeline counts too."""
     if bash := shutil.which("bash"):
         return [bash, "--norc", "-e", "-o", "pipefail", "-c", "--", text]
     return ["/bin/sh", "-e", "-c", "--", text]
@@ -98,7 +99,7 @@ def _check_exit(text: str, name: str, folder: Path, code: int) -> None:
 
 
 def _size_of(name: str) -> int:
-    """Return the bytes of the files in an input: a file, a folder or a glob."""
+    """Return the total size in bytes of an input, which may be a file, a folder or a glob."""
     check_repeatable([name])
     paths = [name] if os.path.exists(name) else glob.glob(name, recursive=True)
     if not paths:

@@ -1,15 +1,18 @@
-"""Comparison of two results: which figures are worse, and which are shown not to be.
+"""Statistical comparison of two benchmark results: which metrics got worse, and which provably did
+not.
 
-Figures are trimmed means, so that one disturbed round in five has no effect. Their difference gets
-Yuen's test, or that of Tukey and McLaughlin if the rounds are pairs. Each metric has two tests:
+Each figure is a trimmed mean of the rounds, so that one disturbed round in five has no effect. The
+difference of two figures is checked with Yuen's test, or with that of Tukey and McLaughlin if the
+rounds are paired. There are two tests for each metric:
 
-* It is worse if its loss exceeds the noise. The level is divided among all metrics (Bonferroni),
-  since any of them can raise a false alarm.
-* It passes if the upper confidence bound of its loss is within the threshold. This level is not
-  divided, since all metrics must pass.
+* The metric is *worse* if its loss exceeds the noise. The significance level is divided among all
+  metrics (Bonferroni), since any of them can raise a false alarm.
+* The metric *passes* if the upper confidence bound of its loss is within the threshold. This level
+  is not divided, since all metrics must pass.
 
-Duets are judged several times, so they pass only at a stricter level. Beside them, the noisier
-figures from turns are *cross-checks*: they need not pass, but count if they show a loss.
+Duets (both versions at the same time on one core) are tested repeatedly as rounds are added, so
+they pass only at a stricter level. When there are duets, the noisier figures from runs in turns are
+only *cross-checks*: they need not pass, but they count if they show a loss.
 """
 
 from __future__ import annotations
@@ -25,14 +28,18 @@ from engine.record import Record
 from engine.web.plots import format_number
 
 ERROR_RATE = 0.05
-"""Probability of a false alarm, and that of passing a loss that just exceeds the threshold."""
+"""Accepted probability of each kind of wrong verdict: reporting a loss where there is none, and
+passing a loss that just exceeds the threshold."""
 SEQUENTIAL_ERROR_RATE = 0.01
-"""Probability of passing such a loss at one look of a comparison that may stop early."""
+"""Probability of passing a loss that just exceeds the threshold, for each test of a comparison that
+is tested repeatedly and may stop early."""
 CROSS_CHECK_ERROR_RATE = 0.002
-"""Probability of a false alarm from any cross-check."""
+"""Probability that any of the cross-checks, the noisier metrics that need not pass, reports a loss
+where there is none."""
 ROUNDS_PER_OUTLIER = 5
 FREE_CORES_RATIO = 1.15
-"""Difference in the load of other programs from which it may explain a verdict."""
+"""If other programs left one of two benchmarks this many times as many free cores as the other,
+that may explain the verdict, and the comparison is left undecided."""
 MACHINE_KEYS = ("cpu", "cores", "filesystem")
 """Parts of a machine's description whose difference deserves a warning."""
 
@@ -45,13 +52,15 @@ class MetricPair(Record):
     new: Metric
     is_cross_check: bool = False
     scale_min: float = 0.0
-    """The threshold is relative to this figure if the old one is smaller."""
+    """Lower bound for the base of the relative threshold: if the old figure is smaller, the
+    threshold is a share of this value instead."""
     doubt: str = ""
-    """A reason for which the metric cannot pass, in a few words."""
+    """If not empty, a few words on why the metric must not pass, whatever its samples show."""
 
 
 class Change(Record):
-    """One metric of one case in both results. Differences are relative to `before`."""
+    """The comparison of one metric of one case between two results. `change`, `noise` and
+    `loss_max` are fractions of `before`."""
 
     case: str
     metric: str
@@ -59,16 +68,17 @@ class Change(Record):
     before: float
     after: float
     change: float | None
-    """None if `before` is 0."""
+    """Relative change from `before` to `after`, such as 0.1 for +10 %; None if `before` is 0."""
     noise: float | None
     verdict: str
     """`better`, `worse`, `same`, or `unknown` if a loss beyond the threshold is possible."""
     loss_max: float | None = None
     """Largest loss that the noise could hide."""
     judged: bool = True
-    """False for a cross-check that shows no loss."""
+    """Whether this change counts for the overall verdict. It is False for a cross-check (a noisy,
+    secondary metric) that shows no loss."""
     doubt: str = ""
-    """The reason for `unknown`, if it is not the noise."""
+    """Why the verdict is `unknown`, if the cause is something other than noise; else ""."""
 
     def remark(self) -> str:
         if self.verdict != "unknown":
@@ -82,7 +92,7 @@ class Comparison(Record):
     changes: list[Change]
     warnings: list[str]
     doubt: str = ""
-    """Reason for which the changes decide nothing."""
+    """If not empty, why the whole comparison is undecided, whatever its changes show."""
 
     @property
     def judged(self) -> list[Change]:
@@ -92,7 +102,7 @@ class Comparison(Record):
         return sum(change.verdict == verdict for change in self.judged)
 
     def only(self, metrics: Collection[str]) -> Comparison:
-        """Return the comparison of the metrics with these keys."""
+        """Return a copy of this comparison that has only the metrics with these keys."""
         return self._replace(changes=[one for one in self.changes if one.metric in metrics])
 
     def by_case(self) -> dict[str, Comparison]:
@@ -103,7 +113,8 @@ class Comparison(Record):
 
     @property
     def verdict(self) -> str:
-        """`worse`, `undecided` if a metric may be worse, or `ok`."""
+        """Return `worse` if any metric got worse, `undecided` if a loss cannot be ruled out or the
+        comparison is in doubt, and otherwise `ok`."""
         if self.doubt:
             return "undecided"
         if self.count_of("worse"):
@@ -175,8 +186,12 @@ def _doubt(verdict: str, before: Report, after: Report) -> str:
 def compare_cases(
     before: list[Case], after: list[Case], threshold: float, *, paired: bool
 ) -> list[Change]:
-    """Compare the metrics that both sides have; a relative change up to `threshold` is none.
-    With `paired`, their rounds have alternated. Raises UsageError if there are no such metrics."""
+    """Compare every metric that both lists of cases have. A relative change up to `threshold`
+    counts as no change.
+
+    Pass `paired` if the two versions were measured in alternating rounds. Raises UsageError if the
+    lists have no metric in common.
+    """
     old, new = _judged_metrics(before), _judged_metrics(after)
     common = [key for key in old if key in new]
     if not common:
@@ -191,7 +206,11 @@ def compare_cases(
 def compare_pairs(
     pairs: Sequence[MetricPair], threshold: float, *, paired: bool = True, sequential: bool = False
 ) -> list[Change]:
-    """Return the change of each pair. A `sequential` comparison may stop at its first verdict."""
+    """Test each pair of old and new samples, and return a `Change` for each.
+
+    Pass `sequential` if the caller repeats the test as rounds are added and stops at the first
+    verdict. Metrics then pass only at a stricter level.
+    """
     cross_checks = sum(pair.is_cross_check for pair in pairs)
     pass_level = SEQUENTIAL_ERROR_RATE if sequential else ERROR_RATE
     changes = []
@@ -248,8 +267,11 @@ def _change(
 
 
 def _doubt_of_pass(pair: MetricPair, sign: int, threshold: float) -> str:
-    """Return a reason against passing a metric, or "". A trimmed mean leaves out the round with a
-    server's stall, but a percentile of all requests has it."""
+    """Return a reason not to pass a metric whose trimmed mean looks fine, or "".
+
+    The trimmed mean drops a round in which the server stalled. So the percentile over all requests,
+    which includes that round, must be within the threshold too.
+    """
     if pair.new.overall is not None:
         # Earlier releases saved only the rounds, whose highest percentile bounds that of all.
         before = max(pair.old.samples) if pair.old.overall is None else pair.old.overall
@@ -265,8 +287,9 @@ def _trimmed(samples: list[float]) -> list[float]:
 
 
 def _noise(groups: list[list[float]], level: float) -> float:
-    """Return the error of a trimmed mean, or of the difference of two, that chance exceeds with
-    the probability `level`."""
+    """Return the half-width of the confidence interval for the trimmed mean of one group of
+    samples, or for the difference between two groups. Chance exceeds it with the probability
+    `level`."""
     errors = []
     for samples in groups:
         kept = _trimmed(samples)

@@ -1,7 +1,9 @@
-"""Finds out from their warm-ups whether programs can run at once.
+"""Detection of programs that cannot be benchmarked at the same time (in a duet), because they share
+a file or a port, or need too much memory together.
 
-Open files and ports are sampled, and files near the programs are listed before and after a run.
-Both can miss a conflict, so `RoundRunner` also gives up duets if one fails or changes an output.
+During each program's warm-up run its open files and ports are sampled, and nearby files are listed
+before and after. Both methods can miss a conflict, so `RoundRunner` also gives up duets if one
+fails or changes an output.
 """
 
 from __future__ import annotations
@@ -20,21 +22,24 @@ from engine.runtime.system import available_memory, descendants_of, holds_write_
 
 LISTED_FILES_MAX = 20_000
 MEMORY_SHARE = 0.8
-"""Part of the available memory that a duet may take."""
+"""Share of the available memory that the compared programs may need together if they are to run at
+the same time."""
 SAMPLE_SECONDS = 0.005
 SAMPLE_SHARE = 0.2
 
 
 class Footprint:
-    """`Watch` that collects the files and ports of one run.
+    """Observer (a `Watch`) that collects the files and ports that one run of a program uses.
 
-    It looks for changed files in `paths` and the current folder, except below `own_folder`.
+    Besides sampling the open files, it looks for changed files in `paths` and the current folder.
+    Files below `own_folder`, the benchmark's work folder, are ignored.
     """
 
     def __init__(self, paths: Iterable[str], own_folder: str) -> None:
         self.used: set[str] = set()
         self.exclusive: set[str] = set()
-        """The part of `used` that the run has written, locked or listened at."""
+        """The files in `used` that the run has written or locked, and the ports on which it has
+        listened."""
         self.memory = 0
         self._own_folder = os.path.realpath(own_folder)
         self._paths = [os.path.realpath(path) for path in (*paths, ".")]
@@ -49,7 +54,8 @@ class Footprint:
         return max(SAMPLE_SECONDS, (time.thread_time() - cpu_before) / SAMPLE_SHARE)
 
     def finish(self, memory: int) -> None:
-        """Add the files that have changed, and the run's peak memory."""
+        """Complete the footprint after the run: add the files that have changed, and record
+        `memory` as the run's peak memory."""
         self.memory = memory
         for path, _ in self._before.items() ^ self._list_files().items():
             self._add_file(path, is_exclusive=True)
@@ -75,7 +81,8 @@ class Footprint:
             self.exclusive.add(name)
 
     def _list_files(self) -> dict[str, tuple[int, int]]:
-        """Return the time of the last change and the size of each file, the nearest first."""
+        """Return the ctime and size of each file below the watched paths. The search is
+        breadth-first and stops at `LISTED_FILES_MAX` entries."""
         files, paths = {}, list(self._paths)
         for path in paths:
             with suppress(OSError):
@@ -90,7 +97,8 @@ class Footprint:
 
 
 def find_conflict(footprints: Mapping[str, Footprint]) -> str:
-    """Return a clause that says why the programs with these names cannot run at once, or ""."""
+    """Return why the programs cannot run at the same time, as in "A and B share the port 8000", or
+    "" if they can. `footprints` is keyed by program name."""
     for first, second in permutations(footprints, 2):
         if shared := footprints[first].exclusive & footprints[second].used:
             return f"{first} and {second} share {min(shared)}"

@@ -1,6 +1,8 @@
-"""The critical path of a run: the time that it would take if no other program used the cores.
+"""Estimate of a run's critical path: the time that it would take if no other program used the
+cores.
 
-It has a run's work and its waits, but not the time in which a thread was ready and had no core.
+The estimate includes the run's CPU work and its waits for timers, disk and network. It excludes the
+time in which a thread was ready to run but got no core.
 """
 
 from __future__ import annotations
@@ -19,13 +21,16 @@ from engine.runtime.system import thread_states, waits_for_a_thread
 
 SAMPLE_SECONDS = 0.003
 TURN_SHARE, DUET_SHARE = 0.03, 0.08
-"""Part of a core that sampling may take beside a run in turns, and for each program of a duet."""
+"""Share of a core that the sampling of threads may use: for a program that runs alone, and for each
+program of a duet (programs that share one core)."""
 SAMPLES_PER_RUN = 1000
 SAMPLES_MIN = 10
-"""With fewer samples, a run's waits are estimated from its totals."""
+"""Minimum number of thread samples for a run. With fewer, its waiting time is estimated from its
+elapsed time and CPU time alone."""
 
 Threads = Sequence[tuple[int, ...]]
-"""Keys of `thread_states`."""
+"""A list of threads, each identified as in `system.thread_states`: by the pids from the launcher
+down to its process, followed by its thread ID."""
 
 
 class Interval(Record):
@@ -35,13 +40,16 @@ class Interval(Record):
     end: float
     threads: Threads
     has_waiter: bool = False
-    """Whether a further thread may have waited for a timer, the disk or the network."""
+    """Whether a sleeping thread may have been waiting for a timer, the disk or the network during
+    the interval."""
 
 
 class ThreadSampler:
-    """`Watch` that samples which threads of a command run or wait for a core.
+    """Observer (a `Watch`) that samples which threads of a command are running or waiting for a
+    core.
 
-    The launcher counts too: on a busy machine it may notice the command's exit late.
+    The launcher process that times the command is sampled too, because on a busy machine it may
+    notice the command's exit late.
     """
 
     def __init__(self, *, in_duet: bool) -> None:
@@ -64,7 +72,9 @@ class ThreadSampler:
         return max(SAMPLE_SECONDS, cost / share, elapsed / SAMPLES_PER_RUN)
 
     def _is_waiter(self, thread: int) -> bool:
-        """Classify a sleeping thread; if its wait is unknown, by its last known one."""
+        """Return whether a sleeping thread waits for a timer or a device, and not for another
+        thread. If the kernel does not show that, reuse the last answer for this thread, or assume
+        that it does."""
         if (is_internal := waits_for_a_thread(thread)) is not None:
             self._waiters[thread] = not is_internal
         return self._waiters.get(thread, True)
@@ -84,22 +94,25 @@ class Concurrency(Record):
     """The waits and the parallelism of a command in one run on all cores."""
 
     waiting: float
-    """Seconds in which none of its threads was runnable."""
+    """Seconds in which none of the command's threads was runnable."""
     cores: float
-    """Mean number of the cores that it could use in the remaining time."""
+    """Mean number of cores that the command could use while it was not waiting."""
     serial_share: float | None = None
-    """Share of its waits and work that overlapped no other work; None if the run was too short."""
+    """Serial fraction, as in Amdahl's law: the share of the command's waiting and CPU time that
+    overlapped no other work. None if the run was too short to tell."""
     covered: float = 0.0
-    """Seconds in which one thread waited while another was runnable. They are not on the path,
-    but might be if other load had not delayed that work."""
+    """Seconds in which one thread waited while another was runnable. They do not count for the
+    critical path, but might on an idle machine, where the other thread would finish sooner."""
 
     def path(self, cpu: float) -> float:
-        """Return the critical path for this CPU time, which is best taken from a duet."""
+        """Return the elapsed seconds that the command would take on an idle machine if it needs
+        `cpu` seconds of CPU time. The most precise value for `cpu` comes from a duet."""
         return self.waiting + cpu / self.cores
 
 
 def concurrency_of(run: Measurement, intervals: Sequence[Interval], cores: int) -> Concurrency:
-    """Return the concurrency of a run on a machine with this number of cores."""
+    """Compute from the thread samples of a run how long it waited and how many cores it could use,
+    on a machine with `cores` cores."""
     seconds: defaultdict[int, float] = defaultdict(float)  # by the number of usable cores
     for interval in intervals:
         seconds[min(len(interval.threads), cores)] += interval.end - interval.start
@@ -121,10 +134,10 @@ def concurrency_of(run: Measurement, intervals: Sequence[Interval], cores: int) 
 def job_path(
     run: Measurement, tasks: Sequence[TaskTime], intervals: Sequence[Interval], workers: int
 ) -> float:
-    """Return the critical path of a job, with a core for each worker.
+    """Estimate the seconds that a job would take on an idle machine with a core for each worker.
 
-    A phase takes as long as its longest task, or as each worker's share of all tasks. Work and
-    waits outside the tasks count in full.
+    A phase lasts as long as its longest task, or as the sum of its tasks divided by the workers,
+    whichever is more. CPU time and waits outside the tasks are added in full.
     """
     phases: defaultdict[tuple[str, str], list[TaskTime]] = defaultdict(list)
     for task in tasks:
@@ -146,8 +159,11 @@ def job_path(
 
 
 def _waiting_share(tasks: Sequence[TaskTime], intervals: Sequence[Interval]) -> float:
-    """Return the share of the tasks' blocked time in which no other thread or child of their
-    process was runnable. The work of those counts as CPU time, and must not count as a wait too."""
+    """Return the share of the tasks' blocked time that was real waiting.
+
+    A task may be blocked while another thread or a child of its process works for it. That work
+    already counts as CPU time, so it must not count as waiting too.
+    """
     blocked = waiting = 0
     for task, interval in product(tasks, intervals):
         if task.start <= interval.start < task.end:

@@ -1,4 +1,5 @@
-"""A series of values of one parameter, and how time and memory grow with it."""
+"""Benchmarks over several values of one parameter: fills the values in, and tests whether time and
+memory grow faster than linearly."""
 
 from __future__ import annotations
 
@@ -15,13 +16,15 @@ from engine.web.plots import Plot, Series
 EXPONENT = 1.25
 """Growth up to this power counts as linear, which leaves room for a sort and for caches."""
 GROWTH_MIN = 1.25
-"""Smallest factor of growth that can count as faster than linear."""
+"""Factor by which a figure must grow, from the middle value of the parameter to the last, before it
+can be called faster than linear."""
 FIGURES = {"seconds": "time", "cpu_seconds": "CPU time", "memory_mb": "memory"}
 _NUMBER = re.compile(r"(\d{1,18}(?:\.\d{1,18})?(?:e-?\d{1,2})?)([KMGT]?)", re.IGNORECASE)
 
 
 class Parameter(Record):
-    """A name that stands in braces for each of its values in turn."""
+    """A benchmark's parameter. The benchmark is repeated for each of `values`, which replaces
+    `{name}` in the command."""
 
     name: str
     values: tuple[str, ...]
@@ -45,9 +48,10 @@ def fill_in(text: str, values: Mapping[str, str]) -> str:
 def add_growth(
     report: Report, parameter: Parameter, sizes: Sequence[int], curves: Mapping[str, Sequence[Case]]
 ) -> Report:
-    """Return the report with the growth of each curve, which has a case for each value.
+    """Return the report with findings and plots on how time and memory grow with the parameter.
 
-    If the values are not numbers, their `sizes` of input stand for them.
+    Each entry of `curves` has one case for each value of the parameter. If the values are not
+    numbers, the input sizes in `sizes` are used as the x axis.
     """
     axis, xs = parameter.name, [_number(value) for value in parameter.values]
     if min(xs) < 0:
@@ -81,11 +85,13 @@ def add_growth(
 
 
 def growth_verdict(xs: Sequence[float], metrics: Sequence[Metric], *, has_fixed_cost: bool) -> str:
-    """Return "superlinear", "unknown" if that is possible, or "linear", also for less.
+    """Classify how a metric grows with `xs`: "superlinear", "linear" (which includes slower
+    growth), or "unknown" if the data cannot tell.
 
-    The last figure is compared with an extrapolation from about half of its x. A fixed cost, such
-    as the start, is taken from the first figure. Memory has none: a peak that is the larger of a
-    constant and a linear part would look like a curve.
+    The last figure is compared with an extrapolation from the figure at about half its x. With
+    `has_fixed_cost`, a constant such as start-up time is estimated from the first figure and
+    subtracted. Memory is tested without that: its peak is often the larger of a constant and a
+    linear part, which would then look superlinear.
     """
     halves = [index for index, x in enumerate(xs) if 0 < x <= xs[-1] / 2 and index]
     middle = halves[-1] if halves else min(1, len(xs) - 2)

@@ -22,19 +22,22 @@ from engine.mapreduce.units import format_bytes, plural
 from engine.web.plots import Plot, Series
 
 TURNS_BESIDE_DUETS = 3
-"""Rounds in turns that a comparison in duets has by default, for throughput and speed-up."""
+"""Default number of rounds in which each version also runs alone on all cores, when versions are
+compared in duets on one core. These runs measure throughput and speed-up."""
 
 Versions = Sequence[JobProgram]
-"""The job with one number of workers, after its baseline if it has one."""
+"""The versions of a job that run with the same number of workers: first the baseline, if there is
+one, then the job under test."""
 Sweep = Sequence[Versions]
-"""The versions for each number of workers, in ascending order."""
+"""The `Versions` of a job for each number of workers, from the fewest workers to the most."""
 
 
 class JobBenchmark:
-    """Measures a sweep for each value of a parameter.
+    """Benchmark that measures a job with several numbers of workers, for each value of a parameter.
 
-    Duets have the largest number of workers. The last program of all is also run with probes, which
-    would slow the timed runs down.
+    Duets, in which two versions share one core, use only the largest number of workers. Timers
+    inside the job ("probes") would slow the timed runs down, so the last configuration is run once
+    more to time its stages.
     """
 
     def __init__(
@@ -56,7 +59,8 @@ class JobBenchmark:
         )
 
     def run(self, total: int | None, *, profile: bool) -> None:
-        """Play `total` rounds, or the default. Raises the job's error if a run fails."""
+        """Run `total` rounds, or with None as many as `schedule.play_rounds` chooses. Then time the
+        job's stages, and profile it if `profile` is true. Raises the job's error if a run fails."""
         self._last.compile_probes()
         with self.rounds.interruptible():
             play_rounds(self.rounds, total, self._is_decided, self._needs_turns)
@@ -67,8 +71,11 @@ class JobBenchmark:
                 self._profile = self._last.profile(name)
 
     def report(self, blank: Report, against: str | None) -> Report:
-        """Return a report that has only its title, settings, machine and first warnings, with the
-        results. `against` names the baseline."""
+        """Fill in the results and return the report.
+
+        `blank` has only the title, settings, machine and the warnings from before the runs.
+        `against` is the name of the baseline version, or None.
+        """
         cases = [[_case(one[-1], sweep[0][-1]) for one in sweep] for sweep in self._sweeps]
         sizes = [sweep[0][-1].turns[0].output.input_bytes for sweep in self._sweeps]
         counts = [versions[0].workers for versions in self._sweeps[0]]
@@ -111,7 +118,8 @@ class JobBenchmark:
         return self._compare().verdict != "undecided"
 
     def _needs_turns(self) -> bool:
-        """Return whether there are too few turns, or they show a loss that the duets do not."""
+        """Return whether the next round must also run each version alone: because there are too few
+        such runs, or because they hint at a loss that the duets have not settled."""
         if self.rounds.turns < TURNS_BESIDE_DUETS:
             return True
         has_verdict = self._compare().verdict != "undecided"
@@ -120,7 +128,8 @@ class JobBenchmark:
         return not has_verdict and any(change.judged for change in cross_checks)
 
     def _difference(self) -> str:
-        """Return a clause on the first two runs that should have had equal results, or ""."""
+        """Describe the first two runs whose results differ although they should be equal. Return ""
+        if there are none."""
         for sweep in self._sweeps:
             for version in zip(*sweep, strict=True):
                 if difference := find_difference([run for one in version for run in one.runs]):
@@ -144,7 +153,8 @@ class JobBenchmark:
             )
 
     def _add_diagnosis(self, report: Report) -> Report:
-        """Return the report with the results of the runs with probes, unless Ctrl-C came first."""
+        """Return the report with the job's time by stage, its bottleneck and its profile. They are
+        left out if Ctrl-C came before the runs that measure them."""
         details: dict[str, Any] = {"limit": None, "parts": {}, "serial_share": None}
         if self._profile is not None:
             details["profile"] = [function._asdict() for function in self._profile]
@@ -228,7 +238,8 @@ def _path(program: JobProgram) -> Metric:
 
 
 def _case(program: JobProgram, fewest: JobProgram) -> Case:
-    """Return a row. Its speed-up is relative to the run with the fewest workers in each round."""
+    """Return the table row for one number of workers. Its speed-up is computed round by round,
+    relative to `fewest`, the same job with the fewest workers."""
     rounds = zip(_seconds(fewest).samples, _seconds(program).samples, strict=True)
     speed_ups = [base / own for base, own in rounds]
     efficiencies = [100 * one * fewest.workers / program.workers for one in speed_ups]
@@ -244,7 +255,8 @@ def _case(program: JobProgram, fewest: JobProgram) -> Case:
 
 
 def _pairs(old: JobProgram, new: JobProgram, has_duets: bool) -> list[MetricPair]:
-    """Return the metrics of one row. If the benchmark has duets, its turns are cross-checks."""
+    """Return the pairs of metrics by which two versions of a job are compared. With `has_duets`,
+    metrics from runs in turns are only cross-checks, which need not pass."""
     old_cpu, _, old_largest = cost_metrics(old.duets or old.turns)
     new_cpu, _, new_largest = cost_metrics(new.duets or new.turns)
     speed = MetricPair(new.case, _speed(old), _speed(new), is_cross_check=has_duets)

@@ -26,17 +26,19 @@ from engine.web.plots import Plot, Series, format_number
 PROFILE_ROWS = 10
 TIMELINE_POINTS = 150
 UNEVEN_SHARE = 0.7
-"""A limit with fewer busy workers than this share of all is unevenly distributed."""
+"""If on average fewer than this share of the workers are busy during the slowest stage of a job,
+the report says that the work is unevenly distributed."""
 
 
 class PartText(Record):
-    """The words for a part of a run."""
+    """The texts that a report shows for one stage of a job, such as reading or shuffle: its name,
+    what it includes, and advice on shortening it."""
 
     name: str
     content: str
     advice: str
     kernel_advice: str = ""
-    """Replaces the advice for a job that runs in a compiled kernel."""
+    """Advice to show instead of `advice` if the job runs in compiled code and not in Python."""
 
 
 PART_TEXTS = {
@@ -88,13 +90,15 @@ PART_TEXTS = {
     ),
 }
 PARALLEL_PARTS = (*STAGES, TABLE)
-"""Parts whose work is divided among the workers."""
+"""The stages of a run whose work is divided among the workers."""
 TASK_NAMES = {MAP: "map", READING: "map", SHUFFLE: "commit"}
-"""Names in the plot for the tasks of these parts; others have the name of their part."""
+"""Labels in the plot of running tasks, by stage. A stage that is not listed is labelled with its
+own name."""
 
 
 def parts_table(parts: Mapping[str, PartTime], workers: int) -> Table:
-    """Return the shares of a run's parts; only `engine count` has a row for its table."""
+    """Return the table that shows each stage's share of a run's time. The stage that writes the
+    result table gets a row only if it took time, as in `engine count`."""
     rows = [["", "share", "busy workers", ""]]
     for name, part in parts.items():
         if name != TABLE or part.share:
@@ -104,7 +108,8 @@ def parts_table(parts: Mapping[str, PartTime], workers: int) -> Table:
 
 
 def profile_table(functions: Sequence[FunctionTime]) -> Table:
-    """Return the table of the first functions of a profile."""
+    """Return a table of the first `PROFILE_ROWS` functions of a profile, which is sorted hottest
+    first."""
     rows = [["", "own s", "with callees s", "calls and yields", ""]]
     for one in functions[:PROFILE_ROWS]:
         figures = (f"{one.own_seconds:.3f}", f"{one.total_seconds:.3f}", format_number(one.calls))
@@ -115,7 +120,8 @@ def profile_table(functions: Sequence[FunctionTime]) -> Table:
 def limit_findings(
     limit: str, part: PartTime, workers: int, *, is_kernel: bool, has_profile: bool
 ) -> list[str]:
-    """Return the sentences that name the largest part of a run, with advice."""
+    """Return the report's sentences about the job's bottleneck, the stage `limit`: its share of the
+    time, and advice on shortening it."""
     text = PART_TEXTS[limit]
     name = limit if is_kernel and limit == MAP else text.name
     sentences = [
@@ -135,7 +141,7 @@ def limit_findings(
 
 
 def tasks_plot(measurement: Measurement, tasks: Sequence[TaskTime], workers: int) -> Plot:
-    """Return the number of running tasks over time, for each kind of task that the run has."""
+    """Return a plot of the number of running tasks over time, with a line for each kind of task."""
     step = measurement.wall / TIMELINE_POINTS
     lines: dict[str, list[float]] = {}
     for task in sorted(tasks, key=lambda task: task.start):
@@ -155,8 +161,8 @@ def tasks_plot(measurement: Measurement, tasks: Sequence[TaskTime], workers: int
 def serial_share(measurement: Measurement, tasks: Sequence[TaskTime]) -> float:
     """Return Amdahl's serial fraction of a run with two or more workers.
 
-    A moment is serial if at most one task runs in it. The job's start and teardown are no tasks
-    here, since each worker repeats them.
+    Time counts as serial while at most one task runs. The job's set-up and teardown do not count as
+    tasks here, since each worker repeats them.
     """
     work = [task for task in tasks if METHOD_PARTS[task.method] != START]
     changes = sorted(change for task in work for change in ((task.start, 1), (task.end, -1)))

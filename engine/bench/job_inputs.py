@@ -1,4 +1,5 @@
-"""Inputs of a job's benchmark: the user's own, which it reads many times, or a text of any size."""
+"""Inputs for a job's benchmark: checks that the user's inputs can be read repeatedly, and writes
+test text of a given size."""
 
 from __future__ import annotations
 
@@ -14,7 +15,8 @@ from engine.storage.files import sync_file
 from engine.terminal import quote_path
 
 STREAM_FOLDERS = ("/dev/fd/", "/dev/stdin", "/proc/self/")
-"""Paths that mean another file in each process."""
+"""Prefixes of paths that refer to a different file in each process, and so cannot be inputs of
+repeated runs."""
 
 
 def check_repeatable(inputs: Iterable[str]) -> None:

@@ -1,11 +1,13 @@
-"""Finds what limits a job, from the files that the probes in its processes have written.
+"""Analysis of where a job's time goes, from the files written by timers ("probes") in its
+processes.
 
-Every moment of one run is divided among the tasks that run in it, and the time of a task among its
-stages. A process that is sampled in an uninterruptible wait waits for the disk. The remaining
-moments, in which no task runs, count as planning, or as the table once `engine count` has begun it.
+Each moment of a run is divided equally among the tasks that run at that moment, and each task's
+time is divided among its stages. A process that is sampled in an uninterruptible wait counts as
+waiting for the disk. Moments in which no task runs count as planning, or as writing the result
+table once `engine count` has begun that.
 
-Time spent waiting for a core is left out. Other programs stretch only the parts that compute, and
-would so hide a part that waits.
+Time spent waiting for a core is left out. Load from other programs prolongs only the stages that
+compute, and would otherwise hide a stage that waits.
 """
 
 from __future__ import annotations
@@ -26,41 +28,47 @@ METHOD_PARTS = {
     "load": START, "start": START, "teardown": START, "sample": MAP, "scan": MAP,
     "decode": READING, "commit": SHUFFLE, "reduce": REDUCE, "table": TABLE,
 }  # fmt: skip
-"""Each kind of task, and its part unless it has seconds by stage."""
+"""For each kind of task, the stage to which its time is charged if the task has no finer timings in
+`TaskTime.seconds`."""
 
 
 class TaskTime(Record):
-    """One task of a thread; `start` and `end` are times of `time.monotonic`."""
+    """Timings of one task of a job, as recorded in the thread that ran it. `start` and `end` are
+    readings of `time.monotonic`."""
 
     pid: int
     method: str
-    """One of `METHOD_PARTS`. `load` is the job's own code in the first process, and `start` that
-    in another process before its first task; a process has several of these."""
+    """The kind of task, a key of `METHOD_PARTS`. `load` is the job's own start-up code in the main
+    process, and `start` is that code in a worker before its first task. A process may record
+    several of these."""
     start: float
     end: float
     seconds: dict[str, float]
     """Time by stage, without the overhead of measuring it; empty if the task was not divided."""
     cpu: float = 0.0
-    """CPU seconds of the process and of its reaped children; for `table`, of the thread."""
+    """CPU seconds that the process and its reaped children used during the task. For a `table`
+    task, only those of its own thread."""
     blocked: float = 0.0
     """Seconds in which the thread neither ran nor waited for a core."""
     job: str = ""
-    """Text that differs between steps, their samplers and the phases of a table; "" for `load`."""
+    """Label that tells apart tasks of different phases: the steps of a pipeline, their sampling
+    passes, and the phases of writing a table. It is "" for `load`."""
     queued: float = 0.0
     """Seconds in which the thread waited for a core."""
     contention: float = 0.0
-    """Seconds of such waiting for each CPU second, since the thread began."""
+    """Seconds that the thread has waited for a core per second of its CPU time, since it began."""
 
 
 class PartTime(Record):
-    """Share of a run's time, and the mean number of workers that had a task during it."""
+    """One stage's share of a run's time, and the mean number of workers that were busy during that
+    stage."""
 
     share: float
     workers: float
 
 
 class FunctionTime(Record):
-    """A function of the job, with the seconds of all workers."""
+    """Profile entry for one function of the job, with calls and seconds summed over all workers."""
 
     name: str
     file: str
@@ -71,7 +79,8 @@ class FunctionTime(Record):
 
 
 def read_tasks(folder: Path) -> list[TaskTime]:
-    """Return the tasks of all processes. A worker that was killed may have left part of a line."""
+    """Read the task timings that all processes of a job wrote into `folder`. An incomplete last
+    line, left by a killed worker, is ignored."""
     texts = (path.read_text() for path in folder.glob("*.tasks"))
     return [TaskTime(*json.loads(line)) for text in texts for line in text.split("\n")[:-1]]
 
@@ -92,7 +101,8 @@ def read_profile(folder: Path) -> list[FunctionTime]:
 def divide_time(
     run: Measurement, tasks: Sequence[TaskTime], samples: Sequence[TreeSample]
 ) -> dict[str, PartTime]:
-    """Return the time of each of `PARTS` in a run."""
+    """Divide the time of a run among the stages in `PARTS`, such as planning, map and disk. Return
+    each stage's share and its mean number of busy workers."""
     start, end = run.started_at, run.started_at + run.wall
     begins, ends = defaultdict(set), defaultdict(set)
     for number, task in enumerate(tasks):
@@ -125,9 +135,11 @@ def divide_time(
 
 
 def _unqueued_share(seconds: float, run: Measurement, tasks: Sequence[TaskTime]) -> float:
-    """Return the share of the `seconds` without a task that was not spent waiting for a core.
+    """Estimate which share of `seconds`, the time in which no task ran, was not spent waiting for a
+    core.
 
-    This is an estimate: all CPU time outside tasks is taken to wait like that of the first process.
+    It assumes that all CPU work outside tasks had to wait for a core as much as the job's main
+    process did.
     """
     loads = [task for task in tasks if task.method == "load"]
     cpu = max(0.0, run.cpu - sum(task.cpu for task in tasks))
@@ -137,9 +149,10 @@ def _unqueued_share(seconds: float, run: Measurement, tasks: Sequence[TaskTime])
 
 
 def _task_parts(task: TaskTime, disk: float) -> dict[str, float]:
-    """Return the seconds of a task in each part, without its wait for a core.
+    """Return the seconds that a task spent in each stage, not counting its wait for a core.
 
-    `disk` seconds of waiting are subtracted from the other parts, first from those that use files.
+    `disk` seconds are moved from the other stages to the stage `DISK`, first from the stages that
+    use files.
     """
     wall = task.end - task.start
     seconds = task.seconds or {METHOD_PARTS[task.method]: wall}

@@ -1,4 +1,5 @@
-"""Runs of `engine mr run` and `engine count` for a benchmark, with or without probes."""
+"""Single runs of `engine mr run` and `engine count` for a benchmark, with or without timers
+("probes") inside the job."""
 
 from __future__ import annotations
 
@@ -31,8 +32,9 @@ _FALLBACK_NOTICE = rb"the job runs on one core, in this process, (since .*)"
 
 
 class JobProgram(Program):
-    """A job as a user would run it. `arguments` follow `mr run`, and `case` names its row.
+    """A job to benchmark, started with `engine mr run` as a user would start it.
 
+    `arguments` are the words after `mr run`, and `case` is the name of its row in the report.
     `name` is "A" or "B" in a comparison, and otherwise "". Nothing is written outside `work`.
     """
 
@@ -49,7 +51,8 @@ class JobProgram(Program):
         self._environment.pop("PYTHONDONTWRITEBYTECODE", None)
 
     def compile_probes(self) -> None:
-        """Cache the byte code of the probes, whose compilation would count as the job's time."""
+        """Compile the module with the timers to byte code in advance, so that its compilation is
+        not measured as part of the job."""
         measure([sys.executable, "-Pc", f"import {probes.__name__}"], self._work, self._environment)
 
     def prepare(self, folder: Path, in_duet: bool) -> Launch:
@@ -91,7 +94,8 @@ class JobProgram(Program):
 
 
 class CountProgram(JobProgram):
-    """`engine count`, whose table goes to a file with the name `table` unless that is ""."""
+    """An `engine count` command to benchmark. It writes its result to a file with the name `table`,
+    or prints it if `table` is ""."""
 
     def __init__(
         self, case: str, arguments: Sequence[str], workers: int, work: Path, table: str

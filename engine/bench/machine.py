@@ -16,11 +16,13 @@ IN_MEMORY = ("tmpfs", "ramfs", "devtmpfs")
 """File systems on which a sync costs nothing."""
 BUSY_SECONDS = 0.3
 BUSY_SHARE = 0.15
-"""Share of the usable cores from which other programs disturb a measurement."""
+"""If other programs use at least this share of the usable cores, the benchmark warns that the
+machine is busy."""
 
 
 def describe_machine(folder: str | Path) -> dict[str, Any]:
-    """Return hardware and software as plain values; the benchmark writes its files in `folder`."""
+    """Return a description of the hardware and software, as plain values. The file system named in
+    it is that of `folder`, where the benchmark writes."""
     return {
         "when": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
         "cpu": cpu_model(),
@@ -34,7 +36,7 @@ def describe_machine(folder: str | Path) -> dict[str, Any]:
 
 
 def machine_line(machine: dict[str, Any]) -> str:
-    """Return the description in one line."""
+    """Format the result of `describe_machine` as one line."""
     return (
         "{cpu}, {cores} cores, {memory:.0f} GB, {filesystem}; {system}; {python}; engine {engine}; "
         "{when}"

@@ -12,7 +12,7 @@ from engine.web.job_page import escape_text, page_head
 from engine.web.plots import plot_html
 
 HEAD = '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta name="generator" content="engine bench">\n'
-"""Beginning of every page, by which an earlier one is recognised."""
+"""The first lines of every report page. They identify an existing file as an earlier report."""
 STYLE = JOB_STYLE + read_static("web", "plots.css") + read_static("bench", "report.css")
 PLOTS_ABOVE = 2
 """Number of plots above the tables. The others follow, so that the tables stay near the top."""
@@ -20,7 +20,7 @@ _CELL = '<td{} data-of="{}">{}</td>'
 
 
 def render_page(report: Report) -> bytes:
-    """Return the whole page."""
+    """Return a report as a complete HTML page, encoded in UTF-8."""
     title = escape_text(report.title)
     findings = "".join(f"<p>{_sentence(text)}</p>" for text in report.findings)
     warnings = "".join(f"<li>{_sentence(text)}</li>" for text in report.warnings)

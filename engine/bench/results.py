@@ -22,13 +22,14 @@ class Metric(Record):
     """Heading of its column, with the unit, such as `MB/s` or `p99 ms`."""
     samples: list[float]
     better: Literal["higher", "lower", ""] = ""
-    """Direction of an improvement. Without one, `bench compare` ignores the metric: it is derived
-    from another one, or too noisy to judge."""
+    """Whether a higher or a lower value is an improvement. With "", `bench compare` ignores the
+    metric, because it is derived from another one or is too noisy to judge."""
     overall: float | None = None
     """The figure of all rounds together, such as a percentile of all requests, if the median of the
     rounds would misrepresent it."""
     too_few: bool = False
-    """The figure comes from too few requests: tables leave it out, and only JSON has it."""
+    """True if the figure is based on too few requests to be reliable. Tables then leave it out, and
+    only the JSON has it."""
 
     @property
     def median(self) -> float:
@@ -47,7 +48,8 @@ class Metric(Record):
         return (max(self.samples) - min(self.samples)) / 2 / abs(self.median)
 
     def text(self) -> str:
-        """Return the median and the spread, such as `412 ±3%`, or only `overall`."""
+        """Return the metric as a table cell: the median and the spread, such as `412 ±3%`. If
+        `overall` is set, return only that; if `too_few` is set, return a dash."""
         if self.too_few:
             return NO_FIGURE
         if self.overall is not None:
@@ -74,13 +76,13 @@ class Report(Record):
     """Everything that one run of a benchmark has found."""
 
     kind: str
-    """`mr`, `count`, `run` or `kv`."""
+    """The `engine bench` command that made the report: `mr`, `count`, `run` or `kv`."""
     title: str
     settings: dict[str, Any]
     """Plain values that define the work, such as the job and the size of its input. `bench compare`
     warns if they differ, so they contain no temporary path."""
     machine: dict[str, Any]
-    """See `machine.describe_machine`."""
+    """The hardware and software on which the benchmark ran, from `machine.describe_machine`."""
     cases: list[Case]
     findings: list[str]
     """Conclusions as sentences, the most important first."""
@@ -94,14 +96,15 @@ class Report(Record):
 
 
 class Table(Record):
-    """Texts in rows; the first row has the headings."""
+    """A table of text cells. Its first row has the headings."""
 
     title: str
     rows: list[list[str]]
 
 
 def tables_of(report: Report) -> list[Table]:
-    """Return a table for each sequence of cases with the same metrics, and then `report.tables`."""
+    """Return all tables of a report: its cases, with consecutive cases that have the same metrics
+    in one table, followed by `report.tables`."""
     tables: list[Table] = []
     for case in report.cases:
         headings = ["", *(metric.label for metric in case.metrics), ""]
@@ -112,7 +115,8 @@ def tables_of(report: Report) -> list[Table]:
 
 
 def numeric_columns(table: Table) -> list[bool]:
-    """Return for each column whether it has numbers; the first one names the rows."""
+    """Return for each column of a table whether it contains numbers. The first column, which names
+    the rows, never counts as numeric."""
     columns = list(zip(*table.rows, strict=True))[1:]
     starts = [{cell.lstrip("+-±")[:1] for cell in column[1:]} - {""} for column in columns]
     return [False, *(all(map(str.isdigit, column)) for column in starts)]
@@ -155,8 +159,11 @@ def _case_json(case: Case) -> dict[str, Any]:
 
 
 def from_json(value: Any, name: str) -> Report:
-    """Return a report without its plots, tables and details. Raises UsageError; `name` is that of
-    the file."""
+    """Rebuild a report from the output of `--json`, without its findings, plots, tables and
+    details.
+
+    Raises UsageError if `value` is not such output. `name` is the file's name, for the message.
+    """
     advice = "save the output of `engine bench … --json`"
     if isinstance(value, dict) and value.get("error"):
         raise UsageError(f"{name} is from a benchmark that failed: run it again.")

@@ -1,4 +1,8 @@
-"""The runs of a benchmark of jobs or commands: a warm-up, and rounds of turns and duets."""
+"""Runs the programs of a benchmark: first a warm-up, then the measured rounds.
+
+In a round the programs run in *turns* (one after the other, each on all cores), in a *duet* (at the
+same time on one core), or both.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,8 @@ from engine.record import Record
 from engine.runtime.system import CAN_PIN, can_watch_threads
 
 HANG_SECONDS, HANG_FACTOR = 60, 10
-"""A duet hangs after these seconds plus this multiple of the time of its programs' warm-ups."""
+"""Timeout for programs that run at the same time on one core: `HANG_SECONDS`, plus `HANG_FACTOR`
+times the total time of their warm-up runs."""
 
 
 class RunOutput(Record):
@@ -45,9 +50,10 @@ class RunOutput(Record):
     """The JSON object that a job has printed."""
     tasks: Sequence[TaskTime] = ()
     fallback: str = ""
-    """The reason why a job ran without workers, from "since" to the end of its sentence."""
+    """If the job ran in one process without workers, the reason that it printed, beginning with
+    "since"; else ""."""
     stderr: str = ""
-    """The last line that a command has printed there."""
+    """The last line that a command has printed on stderr."""
 
 
 class Run(Record):
@@ -64,11 +70,12 @@ class Program(ABC):
     """A job or a command with fixed arguments, and its finished runs."""
 
     samples_threads = False
-    """True if the program's threads are sampled in turns, and False if in duets."""
+    """When the states of the program's threads are sampled: True for the runs in which it runs
+    alone, False for the duets, in which it shares a core."""
 
     def __init__(self, name: str, label: str, paths: Sequence[str]) -> None:
-        """`name` is that of the version, such as "A". `label` ends the name of each run. `paths`
-        are the words of its arguments, some of which may name files."""
+        """Create a program without runs. `name` names its version, such as "A". `label` is appended
+        to the name of each run. `paths` are those of its arguments that may name files."""
         self.name, self.label, self.paths = name, label, paths
         self.warm_ups: list[Run] = []
         self.turns: list[Run] = []
@@ -80,7 +87,7 @@ class Program(ABC):
 
     @abstractmethod
     def prepare(self, folder: Path, in_duet: bool) -> Launch:
-        """Return the command of a run that has this empty folder."""
+        """Prepare one run in the empty `folder`, and return the command to launch."""
 
     @abstractmethod
     def read_output(self, name: str, folder: Path, measurement: Measurement) -> RunOutput:
@@ -88,10 +95,12 @@ class Program(ABC):
 
 
 class RoundRunner:
-    """Runs groups of programs. A group has the versions that are compared, the baseline first.
+    """Runs the rounds of a benchmark. Each group lists the program versions to compare, the
+    baseline first.
 
-    `method` is "duet", "turns", or "auto" for duets where they are possible. Only `duet_groups`
-    play duets. Nothing is written outside `work`.
+    `method` is "turns" (versions run one after the other), "duet" (they also run at the same time
+    on one core), or "auto" for duets where they are possible. Only the groups in `duet_groups` run
+    as duets. Nothing is written outside `work`.
     """
 
     def __init__(
@@ -105,7 +114,8 @@ class RoundRunner:
         self.groups, self.finished = groups, 0
         self.interruption: KeyboardInterrupt | None = None
         self.obstacle = ""
-        """A clause that says why versions run only in turns."""
+        """Why the versions cannot run as duets and so run only one after the other, worded to
+        follow "because"; "" if nothing prevents duets."""
         self._duet_groups = [group for group in duet_groups if len(group) > 1]
         self._method, self._work, self._progress = method, work, progress
         self._round_seconds = 0.0
@@ -120,12 +130,13 @@ class RoundRunner:
 
     @property
     def turns(self) -> int:
-        """The number of finished rounds that had runs in turns."""
+        """The number of finished rounds in which each program ran alone, and not only in a duet."""
         return len(self.groups[0][0].turns)
 
     @contextmanager
     def interruptible(self) -> Iterator[None]:
-        """End the block at Ctrl-C, and keep that in `interruption` if a round has finished."""
+        """Return a context that catches Ctrl-C and stores it in `interruption`, so that the
+        finished rounds can be reported. If no round has finished yet, Ctrl-C is raised as usual."""
         try:
             yield
         except KeyboardInterrupt as interruption:
@@ -134,7 +145,8 @@ class RoundRunner:
             self.interruption = interruption
 
     def warm_up(self) -> None:
-        """Run each program once, and end duets if their programs have a conflict."""
+        """Run each program once without counting the run. Turn duets off if these runs show that
+        the programs cannot run at the same time."""
         for group in self.groups[::-1]:
             is_checked = self._method == "auto" and group in self._duet_groups
             footprints: dict[str, Footprint] = {}
@@ -146,7 +158,11 @@ class RoundRunner:
                 self._end_duets(conflict)
 
     def play(self, total: int | None, *, with_turns: bool = True) -> None:
-        """Play the next of `total` rounds, if that is known. Its runs count once all have ended."""
+        """Run one more round. Its runs are recorded only after all of them have ended.
+
+        `total` is the planned number of rounds, if known, for the progress line. With `with_turns`
+        false the round has only duets, as long as duets are possible.
+        """
         purpose, left, begin = f"round {self.finished + 1}", "", time.monotonic()
         if total is not None:
             purpose += f" of {total}"
@@ -190,7 +206,11 @@ class RoundRunner:
         return Run(name, cost, output, memory.samples, threads.intervals(cost))
 
     def _play_duets(self, purpose: str, left: str) -> dict[Program, Run]:
-        """Return the runs of a round's duets; none if one shows that they need turns."""
+        """Run each group's programs at the same time on one core, and return the runs by program.
+
+        With the method "auto", a failure or a changed output turns duets off, and the result is
+        empty.
+        """
         runs: dict[Program, Run] = {}
         for group in self._duet_groups:
             self._progress(f"{purpose}, duet{left}")

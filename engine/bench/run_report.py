@@ -1,4 +1,5 @@
-"""The parts that the reports of jobs and of commands share."""
+"""Metrics, findings and plots that the benchmarks of jobs and of shell commands both put in their
+reports."""
 
 from __future__ import annotations
 
@@ -23,12 +24,13 @@ CPU_WINDOW_SECONDS = 0.1
 PLOTTED_PROCESSES = 17
 PLOTTED_POINTS = 300
 CPU_SHARE_MIN = 0.1
-"""The threshold for CPU time is relative to at least this share of the time. Otherwise a program
-that mostly waits would be judged by microseconds."""
+"""When CPU times are compared, the threshold is taken relative to at least this share of the
+elapsed time. Otherwise a program that mostly waits would be judged by microseconds."""
 
 
 def cost_metrics(runs: Sequence[Run]) -> list[Metric]:
-    """Return the CPU time of the runs, their peak memory, and that of their largest process."""
+    """Return three metrics of these runs: CPU time, peak memory of all processes together, and peak
+    memory of the largest process."""
     costs = [run.measurement for run in runs]
     return [
         Metric("cpu_seconds", "CPU s", [cost.cpu for cost in costs], "lower"),
@@ -60,8 +62,11 @@ def cpu_pair(case: str, old: Metric, new: Metric, old_time: Metric) -> MetricPai
 
 
 def add_conditions(report: Report, rounds: RoundRunner, busy: list[str]) -> Report:
-    """Return the report with the number of its rounds, and with the load of other programs.
-    `busy` are the warnings from before the rounds."""
+    """Return the report with the conditions of the measurement added: the number of rounds, the
+    load of other programs, and whether it was interrupted.
+
+    `busy` has the warnings about load that were collected before the rounds.
+    """
     costs = [run.measurement for group in rounds.groups for one in group for run in one.turns]
     used = [cost.foreign for cost in costs if cost.foreign is not None]
     cores, warnings = os.cpu_count() or 1, list(busy)
@@ -90,7 +95,8 @@ def add_comparison(
     table: Table,
     details: dict[str, Any],
 ) -> Report:
-    """Return the report with a comparison of versions, its table, and further keys of its JSON."""
+    """Return the report with a comparison of versions added: its verdict, its `table`, and a note
+    on the method. `details` become further keys of the comparison in the JSON."""
     if rounds.has_duets:
         method, title = "duet", f"{table.title} in {plural(rounds.finished, 'duet')}"
         explanation = (
@@ -116,7 +122,8 @@ def add_comparison(
 
 
 def add_difference(report: Report, difference: str) -> Report:
-    """Return the report with the result of comparing outputs; `difference` is a clause or ""."""
+    """Return the report with a record of whether all runs had equal outputs. `difference` describes
+    the first mismatch, or is "" if there was none."""
     findings = [f"The outputs are not equal: {difference}."] if difference else []
     return report._replace(
         findings=[*findings, *report.findings],
@@ -125,7 +132,8 @@ def add_difference(report: Report, difference: str) -> Report:
 
 
 def serial_finding(subject: str, share: float, cores: int) -> str:
-    """Return the speed-ups that Amdahl's law allows on more than `cores` cores."""
+    """Return a sentence that gives the serial `share` of a program, and the speed-up that Amdahl's
+    law allows it on 2 and 8 times `cores` cores."""
     text = f"{share:.0%} of {subject} runs alone"
     if share > 0.9:
         return f"{text}, so more cores hardly help."
@@ -140,7 +148,8 @@ def serial_finding(subject: str, share: float, cores: int) -> str:
 
 
 def process_plots(run: Run, subject: str) -> list[Plot]:
-    """Return the memory and the CPU use of a run's processes over time; of many, the busiest."""
+    """Return plots of the memory and the CPU use of a run's processes over time. Only the
+    `PLOTTED_PROCESSES` busiest processes get their own lines."""
     start = run.measurement.started_at
     total = [(0.0, 0.0)]
     histories: defaultdict[int, list[tuple[float, ProcessSample]]] = defaultdict(list)
@@ -164,7 +173,8 @@ def process_plots(run: Run, subject: str) -> list[Plot]:
 
 
 def _cores_used(history: list[tuple[float, float]], window: float) -> list[tuple[float, float]]:
-    """Return the slope of (time, CPU time) in steps of at least `window` seconds."""
+    """Convert (time, total CPU seconds) points to (time, cores in use) points, each averaged over
+    at least `window` seconds."""
     steps = history[:1]
     for point in history:
         if point[0] - steps[-1][0] >= window:

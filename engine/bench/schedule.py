@@ -1,4 +1,5 @@
-"""The number of a benchmark's rounds: fixed, or as many as a comparison in duets needs."""
+"""Decides how many rounds a benchmark runs: a fixed number, or as many as a comparison needs to
+reach a verdict."""
 
 from __future__ import annotations
 
@@ -9,12 +10,14 @@ from engine.bench.rounds import RoundRunner
 
 PLAIN_ROUNDS = 5
 COMPARED_ROUNDS = 10
-"""Rounds of a comparison in turns. They vary too much to stop early: one of several looks at them
-would often raise a false alarm."""
+"""Number of rounds when versions are compared by running them one after the other. Such runs vary
+too much to stop early: testing them repeatedly would often raise a false alarm."""
 LOOKS = (4, 6, 8, 10, 12, 16, 32, 64, 128)
-"""Rounds after which duets are judged. With even numbers, each version is first equally often."""
+"""The round counts at which a comparison in duets is tested for a verdict. They are even, so that
+each version has been started first equally often."""
 GIVE_UP_ROUNDS, GIVE_UP_SECONDS = 16, 20
-"""A comparison stays undecided once it has had both these rounds and this time."""
+"""A comparison without a verdict stops as undecided once it has run at least this many rounds and
+at least this many seconds."""
 
 
 def play_rounds(
@@ -23,7 +26,11 @@ def play_rounds(
     is_decided: Callable[[], bool],
     needs_turns: Callable[[], bool] = lambda: True,
 ) -> None:
-    """Warm up, and play `total` rounds or by default as many as are needed."""
+    """Run the warm-up, and then `total` rounds.
+
+    If `total` is None, a comparison in duets runs until `is_decided` returns True or a limit is
+    reached. Other benchmarks then run a default number of rounds.
+    """
     rounds.warm_up()
     begin = time.monotonic()
     while total is None and rounds.has_duets:

@@ -1,10 +1,11 @@
-"""Stopwatch for whole commands, started as by a shell, and the order of their rounds.
+"""Stopwatch for whole commands: measures their elapsed time, CPU time and memory.
 
-Figures of different hours cannot be compared, but those of the same rounds can. In each *round*
-every competitor runs once, after one run of each that warms byte code and page cache.
+A machine's speed drifts, so only figures from the same rounds can be compared. In each *round*
+every compared command runs once. Before the first round, one run of each warms the byte code and
+page caches.
 
-In a *duet*, commands run at once on one core. A slowdown of that core affects them all, so the
-ratio of their CPU times varies far less than in turns.
+In a *duet*, the commands run at the same time on one core. A slowdown of that core affects them
+all, so the ratio of their CPU times varies far less than if they run one after the other.
 """
 
 from __future__ import annotations
@@ -33,42 +34,50 @@ from engine.runtime.system import (
 
 T = TypeVar("T")
 Watch = Callable[[psutil.Process], float | None]
-"""Observer of a run: the launcher, whose child is the command -> seconds until the next call."""
+"""Observer that is called repeatedly during a run. It receives the launcher process, whose child is
+the measured command, and returns the seconds until its next call."""
 
 LAUNCHER = Path(__file__).with_name("stopwatch_process.py")
 FOREIGN_WALL_MIN = 0.25
-"""Below this duration, the kernel's ticks of 10 ms are too coarse to measure other processes."""
+"""Shortest run, in seconds, for which the CPU use of other programs is reported. The kernel counts
+it in ticks of 10 ms, which is too coarse for shorter runs."""
 SAMPLE_SECONDS = 0.01
 SAMPLE_SHARE = 0.02
-"""Part of a core that sampling may take from a timed run; five times that with states."""
+"""Share of a core that sampling may use during a timed run. Five times as much is allowed if disk
+waits are sampled too."""
 SAMPLES_PER_RUN = 200
 """A run is sampled less often the longer it lasts, but at least about this many times."""
 
 
 class Measurement(Record):
-    """One run of a command, in seconds and bytes."""
+    """The measured cost of one run of a command. Times are in seconds, and sizes in bytes."""
 
     wall: float
     """Time from before the command's start to after its exit."""
     user: float
     system: float
-    """CPU time of all its processes, orphans included."""
+    """CPU time in the kernel. Like `user`, it covers all processes of the command, orphans
+    included."""
     largest: int
     """Peak RSS of the largest process: exact, from the kernel."""
     tree: int
-    """Sampled peak of the memory of all processes, as its `TreeSampler` counts it; or 0."""
+    """Peak memory of all the command's processes together, as sampled by a `TreeSampler`; 0 without
+    one."""
     foreign: float | None
-    """Cores that other programs used meanwhile."""
+    """Mean number of cores that other programs used during the run; None if the run was too short
+    to tell."""
     code: int
     timed_out: bool
     left_behind: int
     started_at: float = 0.0
-    """Time of `time.monotonic`."""
+    """Reading of `time.monotonic` at the command's start."""
     read: int | None = None
     written: int | None = None
-    """Bytes of all calls that read and write files and pipes; None on macOS."""
+    """Bytes that the command wrote to files and pipes; `read` counts its reads likewise. Both are
+    None on macOS."""
     inherited: int = 0
-    """Peak RSS of the launcher, below which `largest` never is."""
+    """Peak RSS of the launcher process. Linux passes it on to the command, so `largest` is never
+    smaller."""
     lingered: float = 0.0
     """Time by which the last orphan has outlived the command."""
 
@@ -97,7 +106,8 @@ class TreeSample(Record):
 
 
 class TreeSampler:
-    """`Watch` that samples CPU time and memory of a command's processes, and optionally states.
+    """Observer (a `Watch`) that samples the CPU time and memory of all processes of a command. With
+    `states` it also records which of them wait for the disk.
 
     It sums their RSS, or with `proportional` their PSS, which counts shared pages once.
     """
@@ -148,17 +158,19 @@ def measure(
 
 
 def measure_alone(launch: Launch, timeout: float = 0.0) -> Measurement:
-    """Run a command on all cores; a timeout of 0 is none."""
+    """Run and measure one command, which may use all cores. A `timeout` of 0 means no limit."""
     return _measure([launch], None, timeout)[0]
 
 
 def measure_duet(launches: Sequence[Launch], turn: int, timeout: float = 0.0) -> list[Measurement]:
-    """Run commands at once on one core. The core and the order of the starts change with `turn`."""
+    """Run and measure several commands at the same time on one core. `turn`, the number of the
+    round, selects the core and the order in which they start."""
     return rotated(_measure(rotated(launches, turn), duet_core(turn), timeout), -turn)
 
 
 def duet_core(turn: int) -> int:
-    """Return the core of a duet. Benchmarks that run side by side begin on different ones."""
+    """Return the core on which the commands of round `turn` run together. It depends on the pid
+    too, so that benchmarks that run side by side tend to use different cores."""
     return rotated(sorted(allowed_cores()), os.getpid() + turn)[0]
 
 
@@ -181,8 +193,12 @@ def _measure(launches: Sequence[Launch], core: int | None, timeout: float) -> li
 
 
 def _start(launch: Launch, core: int | None, timeout: float) -> subprocess.Popen[bytes]:
-    """Start a launcher outside this process's group, so that it survives a kill of the group and
-    ends its command. In a duet it gets a session, since Linux may divide a core among sessions."""
+    """Start the launcher process for one command.
+
+    The launcher is outside this process's group, so that it survives a kill of the group and can
+    still end its command. If it shares a core with other launchers, it gets its own session, since
+    Linux may divide a core's time by session.
+    """
     settings = [str(timeout), "" if core is None else str(core)]
     streams = [str(launch.folder / "stdout"), str(launch.folder / "stderr")]
     return subprocess.Popen(
@@ -198,7 +214,8 @@ def _start(launch: Launch, core: int | None, timeout: float) -> subprocess.Popen
 def _watch_until_done(
     launches: Sequence[Launch], launchers: Sequence[subprocess.Popen[bytes]]
 ) -> list[bytes]:
-    """Call each watch when it is due, until all launchers have printed; return their texts."""
+    """Call each observer (`Watch`) when it is due, until every launcher has printed its result.
+    Return the launchers' outputs."""
     pipes = [launcher.stdout for launcher in launchers if launcher.stdout]
     processes = [psutil.Process(launcher.pid) for launcher in launchers]
     running = {pipe.fileno(): index for index, pipe in enumerate(pipes)}
@@ -233,15 +250,16 @@ def _measurement(launch: Launch, text: bytes, foreign: float) -> Measurement:
 
 
 def _foreign_seconds() -> float:
-    """Return the CPU time of the machine, without this process and its finished children."""
+    """Return the CPU seconds that the whole machine has used, minus those of this process and its
+    finished children."""
     times = psutil.cpu_times()
     busy = sum(times) - times.idle - getattr(times, "iowait", 0.0)
     return float(busy - sum(os.times()[:4]))
 
 
 def rotated(items: Sequence[T], turn: int) -> list[T]:
-    """Return the order of a round. It rotates, so that no competitor always follows the heaviest
-    one, which may leave the disk busy."""
+    """Return `items` rotated left by `turn`, as the order for that round. The order changes so that
+    no program always runs right after the heaviest one, which may leave the disk busy."""
     first = turn % len(items)
     return [*items[first:], *items[:first]]
 

@@ -34,13 +34,15 @@ def adopt_orphans() -> None:
 
 
 def watch_parent() -> None:
-    """Interrupt this process at the end of its stdin."""
+    """Wait until stdin is closed, which means that the parent has died, and then send SIGTERM to
+    this process."""
     os.read(0, 1)
     os.kill(os.getpid(), signal.SIGTERM)
 
 
 def own_figures(name: str) -> dict[str, int]:
-    """Return the numbers in one of Linux's files about this process; none on macOS."""
+    """Return the numeric fields of the file /proc/self/`name`, by field name. The result is empty
+    on macOS."""
     try:
         with open(f"/proc/self/{name}") as file:
             rows = [line.split() for line in file]
@@ -68,8 +70,8 @@ def start(stdout: str, stderr: str, command: list[str]) -> int:
 
 
 def kill_children(group: int) -> int:
-    """Kill the command's process group and all children; return the number of these. Their own
-    children are adopted and killed next."""
+    """Kill the command's process group and all children of this process, and return the number of
+    children. Grandchildren are then adopted, and killed by the next call."""
     with suppress(ProcessLookupError, PermissionError):  # macOS refuses a group of zombies
         os.killpg(group, signal.SIGKILL)
     try:
@@ -83,7 +85,8 @@ def kill_children(group: int) -> int:
 
 
 def main(timeout: str, core: str, stdout: str, stderr: str, *command: str) -> None:
-    """Run the command; a timeout of 0 is none, and an empty `core` allows all."""
+    """Run the command and print its cost as JSON. A `timeout` of 0 means no limit. `core` pins the
+    command to one core, unless it is empty."""
     signal.pthread_sigmask(signal.SIG_BLOCK, (*INTERRUPTS, signal.SIGALRM))
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)

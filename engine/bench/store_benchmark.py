@@ -17,7 +17,8 @@ if TYPE_CHECKING:
 
 
 class StoreCase(Record):
-    """One row of the result; `mix` is a key of `MIXES`, and the rest is as in `Load`."""
+    """One configuration of a store's benchmark, and so one row of its result. `mix` is a key of
+    `MIXES`; `clients`, `distribution`, `rate` and `connections` are as in `Load`."""
 
     mix: str
     distribution: str
@@ -44,12 +45,14 @@ Turns = dict[StoreCase, list[Turn]]
 
 
 def trials_of(results: Turns, case: StoreCase) -> Trials:
-    """Return the turns of a case without a rate, and those of the same case at each rate."""
+    """Collect the measurements of `case` at every request rate tried so far, by rate. Rate 0 is the
+    run without a rate limit."""
     return {one.rate: turns for one, turns in results.items() if one._replace(rate=0) == case}
 
 
 class StoreRounds:
-    """Runner of rounds, which keeps the finished ones if it is interrupted."""
+    """Runs the rounds of a store's benchmark. The finished rounds remain available if it is
+    interrupted."""
 
     def __init__(
         self,
@@ -71,7 +74,8 @@ class StoreRounds:
         return results
 
     def run(self, rounds: int) -> None:
-        """Measure each case once in every round, so that a disturbance does not hit one alone."""
+        """Run `rounds` rounds, each of which measures every case once. A passing disturbance then
+        affects all cases, and not all rounds of one case."""
         ordered = sorted(self.cases, key=lambda case: case.value_bytes)
         for number in range(1, rounds + 1):
             turns = {case: self._turn(case, f"round {number}/{rounds}") for case in ordered}
@@ -102,8 +106,11 @@ def measure_failover(
     seconds: float,
     fault: signal.Signals = signal.SIGKILL,
 ) -> Turn:
-    """Send a signal to the leader of the first group under load, and restart it afterwards. All
-    requests go through the client library, since its retries are a part of the failover."""
+    """Measure a load during which the leader of the store's first Raft group receives the signal
+    `fault`. Restart that replica afterwards.
+
+    All requests go through the client library, since its retries are part of the failover time.
+    """
     pids, hit = dict(zip(store.replicas(), store.pids(), strict=True)), []
 
     def signal_leader() -> None:

@@ -1,5 +1,8 @@
-"""Connections of the load generator to a replica. They append the answer frames that they receive
-to a list, and raise OSError when they break or receive anything else."""
+"""Direct connections from the load generator to a replica, which bypass the client library.
+
+A connection appends the answer frames that it receives to a list. It raises OSError if it breaks or
+receives any other message.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +73,8 @@ class LocalConnection(ReplicaStream):
 
 
 class RemoteConnection:
-    """Connection to a tcp:// endpoint, through ZeroMQ, which has the encryption."""
+    """Connection to a tcp:// endpoint. It uses the ZeroMQ library, which provides the
+    encryption."""
 
     def __init__(
         self, dialer: ReconnectingDialer, selector: Selector, answers: list[bytes]
@@ -90,13 +94,14 @@ class RemoteConnection:
         self._on_ready()
 
     def continue_opening(self) -> bool:
-        """Let the dialer try other keys and addresses; return whether it has yet to connect."""
+        """Advance the connection attempt, which may try further keys and addresses. Return True
+        while the connection is not established yet."""
         self._on_ready()
         return self._dialer.link is None
 
     def _on_ready(self) -> None:
-        """Send and receive until nothing is left: ZeroMQ signals new input only once, and any use
-        of the socket takes that signal."""
+        """Send and receive until nothing is left. ZeroMQ signals new input only once, and any use
+        of the socket clears that signal."""
         dialer = self._dialer
         while True:
             while self._waiting and dialer.link is not None:

@@ -1,8 +1,8 @@
-"""A store under load, plain or sharded.
+"""Adapter that lets the load generator send requests to an engine store, plain or sharded.
 
-Requests go straight to the leader of their shard, in frames that `engine.kernels.load` builds. The
-client library carries them while that leader is unknown: at first, and after anything but success.
-So retries, redirects and errors are those that a program gets.
+Requests go straight to the leader of their shard, in frames that `engine.kernels.load` builds.
+While that leader is unknown, at the start and after any failure, they go through the normal client
+library instead. So retries, redirects and errors are the same as for a user's program.
 """
 
 from __future__ import annotations
@@ -30,12 +30,14 @@ from engine.sansio import SECOND, Nanos, earliest, to_nanos
 from engine.wire.endpoint import ReconnectingDialer
 
 ANSWER_TIMEOUT: Nanos = SECOND
-"""Time without an answer after which the library takes over."""
+"""Time without an answer after which requests are sent through the client library instead of
+straight to the leader."""
 TOO_MANY_FILES = "Too many open files: use fewer --connections, or raise `ulimit -n`."
 
 
 class StoreTarget(Target):
-    """The arguments are those of `Store`. Raises EngineError unless the store answers."""
+    """An engine store as the target of the load generator. The constructor takes the arguments of
+    `Store`, and raises EngineError if the store does not answer."""
 
     def __init__(
         self,
@@ -59,7 +61,8 @@ class StoreTarget(Target):
         shard_cores = map(library.core.shard_core, range(self.shards))
         self._cores: list[ClientCore] = [*shard_cores] or [library.core.plain]
         self._pending: list[tuple[int, int, PendingRequest]] = []
-        """Client, shard and request of everything that the library carries."""
+        """(client, shard, request) for each unanswered request that was sent through the client
+        library."""
         self._step_at: Nanos | None = None
         self._descriptors: set[int] = set()
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
@@ -146,8 +149,8 @@ class StoreTarget(Target):
                 connection.close()
 
     def _fall_back(self, clients: Clients, now: Nanos) -> None:
-        """Forget the leaders, and let the library repeat all outstanding requests. A write keeps
-        its session, so it is carried out once."""
+        """Forget the leaders, and resend all outstanding requests through the client library. A
+        write keeps its session, so the store applies it only once."""
         self._disconnect()
         self._leaders.clear()
         for client, route, session in self._frames.take_unanswered():

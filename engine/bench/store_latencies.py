@@ -13,17 +13,19 @@ from engine.sansio import SECOND, Nanos
 
 MILLISECOND = SECOND // 1000
 SLOWER_MIN = 5
-"""Number of operations that must lie beyond a percentile. With five, a run misses that part of the
-distribution entirely with a probability below 1 %."""
+"""A percentile is reported only if at least this many operations are expected to be slower than it.
+With five, the chance that a run sees none of them is below 1 %."""
 
 
 def operations_needed(share: float) -> int:
-    """Return the number of operations from which a percentile, such as 0.99, is reported."""
+    """Return how many operations must be measured before the percentile `share`, such as 0.99, is
+    reported."""
     return round(SLOWER_MIN / (1 - share))
 
 
 class Latencies:
-    """Numbers of operations by their latency; in arrays, since a long run keeps thousands."""
+    """Histogram of latencies. It is stored in compact arrays, since a long run keeps thousands of
+    histograms."""
 
     def __init__(self, histogram: Mapping[Nanos, int]) -> None:
         self._bounds = array("q", sorted(histogram))
@@ -43,7 +45,8 @@ class Latencies:
         return self._bounds[-1] / MILLISECOND if self.count else 0.0
 
     def percentile_ms(self, share: float) -> float:
-        """Return the latency that this share of the operations did not exceed; 0 without any."""
+        """Return the latency in ms that this share of the operations did not exceed, or 0 if the
+        histogram is empty."""
         bucket = bisect_left([*accumulate(self._counts)], math.ceil(share * self.count))
         return self._bounds[bucket] / MILLISECOND if self.count else 0.0
 

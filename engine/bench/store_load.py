@@ -1,7 +1,7 @@
-"""The load generator: it fills a store, measures loads, and removes its keys.
+"""The load generator: it fills a store with keys, measures loads on them, and removes them.
 
-At a fixed rate, an operation that has not started after twice the time of the measurement counts
-with the time that it has waited.
+At a fixed request rate, operations can queue up in the generator. One that is still unsent after
+twice the planned duration is given up, and the time that it has waited counts as its latency.
 """
 
 from __future__ import annotations
@@ -30,22 +30,22 @@ from engine.runtime.termination import is_main_thread
 from engine.sansio import NEVER, SECOND, Nanos, to_nanos
 
 FILL_CLIENTS, FILL_BYTES = 1024, 4 << 20
-"""Limits of the outstanding writes of `fill`."""
+"""Maximum number and total size of the writes that `LoadGenerator.fill` has outstanding at once."""
 FILL_CONNECTIONS = 4
 ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def warm_up_seconds(seconds: float) -> float:
-    """Return the length of the warm-up before a turn of this length."""
+    """Return how many seconds to warm up before a measurement that lasts `seconds`."""
     return min(seconds / 5, 1.0)
 
 
 class LoadGenerator(Closeable):
-    """Load on `keys` keys of a target, below `prefix`, by default a fresh one. `close` removes them
-    and closes the target. All methods raise EngineError.
+    """Generates load on `keys` keys of a store. The keys begin with `prefix`, which is random by
+    default. `close` removes them and closes the target. All methods may raise EngineError.
 
-    As a context manager it holds the signals that end a program, until the outstanding writes are
-    answered and the keys are removed: a late write would bring a key back.
+    As a context manager it delays SIGINT, SIGTERM and SIGHUP until the outstanding writes are
+    answered and the keys are removed. Otherwise a late write could bring a key back.
     """
 
     def __init__(self, target: Target, keys: int, prefix: str = "") -> None:
@@ -65,7 +65,8 @@ class LoadGenerator(Closeable):
         return self
 
     def fill(self, value_bytes: int) -> None:
-        """Write every key with a value of this size, which later writes have too."""
+        """Write every key with a value of `value_bytes` bytes. The writes of later loads use the
+        same size."""
         self._value = random.randbytes(value_bytes)
         count = max(1, min(FILL_CLIENTS, FILL_BYTES // (value_bytes + 1)))
         clients = Clients(count, self.prefix.encode(), self.keys, in_order=True)
@@ -77,8 +78,8 @@ class LoadGenerator(Closeable):
                 self._written = max(self._written, clients.started)
 
     def measure(self, load: Load, seconds: float, fault: Callable[[], None] | None = None) -> Turn:
-        """Run a load after a warm-up. `fault` is called after a third of the time; the clients
-        wait until it returns."""
+        """Warm up, then run a load for `seconds` and return its measurement. `fault`, if given, is
+        called after a third of the time; the clients pause until it returns."""
         connections = min(load.clients, load.connections)
         with self.target.connected(connections, self._value):
             warm_up = self._turn(load, warm_up_seconds(seconds), None)
@@ -126,8 +127,8 @@ class LoadGenerator(Closeable):
         )
 
     def _drive(self, clients: Clients, give_up_at: Nanos, pause_at: Nanos = NEVER) -> None:
-        """Run the clients until their last operation has finished, or until `pause_at`. Planned
-        operations that have not started by `give_up_at` never do."""
+        """Run the clients until their last operation has finished, or until `pause_at`. Scheduled
+        operations that have not started by `give_up_at` are dropped."""
         target, now = self.target, monotonic_ns()
         while now < pause_at:
             if self._signals or target.error or now >= give_up_at:
@@ -145,7 +146,8 @@ class LoadGenerator(Closeable):
             raise target.error
 
     def close(self) -> None:
-        """Remove the keys, close the target, and deliver the first signal that was held."""
+        """Remove the keys and close the target. If signals were delayed meanwhile, raise the first
+        of them."""
         try:
             with self.target:
                 if self._written:

@@ -21,7 +21,8 @@ from engine.web.plots import Plot, Series
 Point = tuple[float, float]
 
 ONE_IN = [step * 10**power for power in range(8) for step in (2, 3, 5, 10)]
-"""Points of a distribution: one operation in so many is slower."""
+"""The x values of the plot of the latency distribution. At x, one operation in x is slower, so 100
+is the p99."""
 
 
 def plots(results: Turns) -> list[Plot]:
@@ -38,7 +39,8 @@ def plots(results: Turns) -> list[Plot]:
 
 
 def _latency_plot(results: Turns, name: str, share: float) -> Plot:
-    """Return a curve for each workload, over the numbers of clients or over the rates."""
+    """Return the plot of a latency percentile against throughput. Each workload is a curve, with a
+    point for each number of clients or each request rate."""
     curves: dict[str, list[Point]] = {}
     for case in sorted(results, key=lambda case: (case.clients, case.rate)):
         points = curves.setdefault(case._replace(rate=0).name if case.rate else case.workload, [])
@@ -61,7 +63,8 @@ def _distribution(results: Turns, kind: str) -> Plot:
 
 
 def _timelines(results: Turns) -> list[Plot]:
-    """Return throughput and latency over time, with a curve for all rounds of each case."""
+    """Return two plots over time, of throughput and of the longest latency. Each case is one curve,
+    with its rounds placed end to end."""
     rounds = zip_longest(*results.values())
     starts = [0.0, *accumulate(max(turn.seconds for turn in turns if turn) for turns in rounds)]
     rates, longest = [], []
@@ -83,8 +86,12 @@ def _curve(
     values: Callable[[Turn], Iterator[tuple[int, float]]],
     worst: Callable[..., Point],
 ) -> list[Point]:
-    """Join the values of turns, given with their starts. If there are too many points, the worst of
-    each few is kept: their mean would hide a stall."""
+    """Join the timelines of several measurements into one curve; `timed` pairs each with its start
+    time.
+
+    If there are too many points, each group of neighbours is replaced by its `worst` point, because
+    a mean would hide a stall.
+    """
     points = [
         (start + (slot + 0.5) * turn.slot_seconds, value)
         for start, turn in timed

@@ -1,4 +1,5 @@
-"""A Redis server under load. It needs only the commands GET, SET and DEL."""
+"""Adapter that lets the load generator send requests to a Redis server. It needs only the commands
+GET, SET and DEL."""
 
 from __future__ import annotations
 
@@ -38,7 +39,8 @@ def encode_command(*words: bytes) -> bytes:
 
 
 class RedisAddress:
-    """Parts of a URL. Raises UsageError, which never quotes it, since it may have a password."""
+    """A parsed redis:// or rediss:// URL. An invalid URL raises a UsageError that does not quote
+    it, since it may contain a password."""
 
     tls: SSLContext | None
     tls_waits: tuple[type[OSError], ...]
@@ -74,7 +76,8 @@ class RedisAddress:
 
 
 def _load_tls(options: dict[str, str]) -> tuple[SSLContext, tuple[type[OSError], ...]]:
-    """Return the context, and the exceptions of a call that would have blocked."""
+    """Return the TLS context for the options of a URL, and the exception types that a non-blocking
+    TLS socket raises when it would block."""
     try:
         import ssl
     except ImportError:
@@ -97,8 +100,11 @@ def _reason(error: Exception) -> str:
 
 
 class RedisTarget(Target):
-    """The server of a URL. With `replicas`, each write is followed by a WAIT for that many
-    replicas. Raises EngineError unless the server answers."""
+    """The Redis server at `url` as the target of the load generator.
+
+    With `replicas`, each write is followed by a WAIT for that many replicas. The constructor raises
+    EngineError if the server does not answer.
+    """
 
     def __init__(self, url: str, *, timeout: float = 10.0, replicas: int = 0) -> None:
         self._address, self._timeout = RedisAddress(url), timeout

@@ -23,7 +23,7 @@ from engine.bench.store_workload import (
 from engine.web.plots import format_number
 
 PERCENTILES = (("p50_ms", "p50", 0.5), ("p99_ms", "p99", 0.99), ("p999_ms", "p99.9", 0.999))
-"""Key, name and share of each percentile of the tables."""
+"""The latency percentiles that tables show, each as (JSON key, heading, fraction)."""
 STALL_MS = 100
 """Shortest stall that the report mentions."""
 
@@ -97,7 +97,8 @@ def _row(case: StoreCase, turns: list[Turn]) -> Case:
 
 
 def tables(results: Turns) -> Iterator[Table]:
-    """Yield the latencies of the reads and of the writes, of the cases that have both."""
+    """Yield one table of read latencies and one of write latencies, for the cases that mix reads
+    and writes."""
     headings = ["", "operations", *(f"{name} ms" for _, name, _ in PERCENTILES), "max ms", ""]
     for kind in KINDS:
         lines = []
@@ -124,7 +125,8 @@ def findings(results: Turns) -> Iterator[str]:
 
 
 def _headline(results: Turns) -> str:
-    """Return a sentence about the fastest of the cases of one mix."""
+    """Return a sentence with the throughput and p99 of the fastest case in `results`. All cases
+    must have the same mix of reads and writes."""
     case = max(results, key=lambda case: throughput(results[case]))
     turns = results[case]
     speed = f"up to {throughput(turns):,.0f} operations a second"
@@ -172,7 +174,9 @@ def remarks(results: Turns) -> Iterator[str]:
 
 
 def load_warnings(results: Turns) -> Iterator[str]:
-    """Yield warnings of too much load, which a search causes on purpose."""
+    """Yield warnings that the load generator was the bottleneck, or that a requested rate was not
+    reached. They are separate from `warnings` because a search for the highest rate overloads on
+    purpose."""
     if count := sum(map(_is_generator_bound, results.values())):
         yield (
             f"The load generator was the limit in {count} of {len(results)} cases: it used a whole "

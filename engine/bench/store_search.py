@@ -1,8 +1,9 @@
-"""Search for the highest rate that keeps a p99. It does no I/O, and has no state of its own: the
-next rate and the conclusion follow from the rounds that were measured.
+"""Search for the highest request rate at which the p99 latency stays within a limit.
 
-The search starts at the throughput without a rate, and bisects. The best rate is measured a second
-time and judged by all its rounds, since the best of several trials is often a lucky one.
+The search does no I/O and keeps no state: the next rate and the conclusion are computed from the
+rounds measured so far. It starts at the throughput that the store reaches without a rate limit, and
+then bisects. The best rate is measured a second time and judged by all its rounds, since the best
+of several trials is often a lucky one.
 """
 
 from __future__ import annotations
@@ -22,10 +23,11 @@ from engine.bench.store_workload import (
 from engine.record import Record
 
 PRECISION = 1.1
-"""Ratio of a rate that fails to one that passes, at which the search ends."""
+"""The search ends once the lowest failing rate is at most this many times the highest passing
+rate."""
 
 Trials = dict[int, list[Turn]]
-"""Rounds by their rate; 0 is the load without a rate."""
+"""The measured rounds by request rate. The key 0 is for the load without a rate limit."""
 Limit = Literal["latency", "throughput", "generator", "stall"]
 
 
@@ -33,9 +35,9 @@ class SearchResult(Record):
     """Result of a finished search."""
 
     rate: int | None
-    """Highest rate that has kept the p99."""
+    """Highest rate at which the p99 latency stayed within the limit; None if no rate passed."""
     failed_rate: int | None
-    """Lowest rate that has not."""
+    """Lowest rate that exceeded the p99 limit or was not reached; None if no rate failed."""
     limit: Limit
     """Reason for which the search found no higher rate."""
     stall_ms: float
@@ -43,7 +45,8 @@ class SearchResult(Record):
 
 
 class RateSearch(Record):
-    """A search that measures each rate in `rounds` rounds of `seconds`."""
+    """Search for the highest request rate whose p99 latency is at most `p99_ms`. It measures each
+    rate in `rounds` rounds of `seconds` each."""
 
     p99_ms: float
     rounds: int
@@ -99,12 +102,14 @@ class RateSearch(Record):
         return max(passed, default=None), min(rates - passed, default=None)
 
     def _would_fail(self, turns: list[Turn], stall_ms: float) -> bool:
-        """Return whether these rounds were spared a stall that alone makes a trial fail."""
+        """Return whether these passing rounds were merely lucky: a stall of `stall_ms`, seen at
+        another rate, did not occur in them but would have made them fail."""
         delayed_share = (stall_ms - self.p99_ms) / 1000 / (self.rounds * self.seconds)
         return delayed_share > 0.01 and stall_ms > max(turn.max_ms for turn in turns)
 
     def _blames_generator(self, turns: list[Turn]) -> bool:
-        """Return whether the generator was busy, or so late that this can explain the p99."""
+        """Return whether the load generator, and not the server, may have caused a failed trial: it
+        was using nearly a whole core, or it sent requests late enough to explain the p99."""
         p99 = all_latencies(turns).percentile_ms(0.99)
         busy = sum(turn.generator_cores >= BUSY_SHARE for turn in turns)
         late_p99 = Latencies.total(turn.delays for turn in turns).percentile_ms(0.99)

@@ -16,12 +16,14 @@ WAIT_MAX: Nanos = SECOND // 20
 
 
 class Target(Closeable, ABC):
-    """A server under load; `name` is for messages, and has no secret."""
+    """A server to which the load generator sends requests. `name` appears in messages, so it must
+    not contain a password."""
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.error: EngineError | None = None
-        """First failure of a request since `connected`; other requests may be outstanding."""
+        """The first error of a request since `connected` was entered. Other requests may still be
+        outstanding when it is set."""
         self.retried = 0
         self.selector = Selector()
 
@@ -41,7 +43,7 @@ class Target(Closeable, ABC):
         """Delete the first `count` keys of the benchmark that has this prefix."""
 
     def close(self) -> None:
-        """Close what stays open between two turns."""
+        """Release the resources that stay open from one measurement to the next."""
 
     def _handle_input(self, wake_at: Nanos | None) -> None:
         self.selector.wait(WAIT_MAX if wake_at is None else min(wake_at - monotonic_ns(), WAIT_MAX))

@@ -1,5 +1,5 @@
-"""Workloads of a store, modelled on those of YCSB (Cooper et al., "Benchmarking Cloud Serving
-Systems with YCSB", 2010), and what measurements of them yield."""
+"""Workloads for a store, and the results of measuring them. The workloads are modelled on those of
+YCSB (Cooper et al., "Benchmarking Cloud Serving Systems with YCSB", 2010)."""
 
 from __future__ import annotations
 
@@ -17,19 +17,21 @@ KINDS = ("reads", "writes")
 CONNECTIONS = 100
 RATE_MAX = 10_000_000
 RATE_SHARE = 0.95
-"""Share of a fixed rate below which it counts as not reached."""
+"""A requested rate counts as not reached if the throughput is below this share of it."""
 TIMELINE_SECONDS = 0.02
-"""Width of a slot of the timeline, unless that would make more than `TIMELINE_SLOTS`."""
+"""Width of one time slot in the timeline of a measurement. Slots are wider if there would otherwise
+be more than `TIMELINE_SLOTS`."""
 TIMELINE_SLOTS = 500
 BUSY_SHARE = 0.85
-"""Share of a core from which the load generator limits the throughput."""
+"""If the load generator uses at least this share of a core, it counts as the bottleneck."""
 LATE_MS = 0.25
-"""Mean delay of planned requests that the timers of an idle machine stay below."""
+"""Mean delay in sending scheduled requests, in ms, above which the load generator may count as
+late. The timers of an idle machine are more precise than this."""
 
 
 class Mix(Record):
-    """A share of reads; the other operations are writes, with `read_first` after a read of their
-    key."""
+    """A mix of operations: `reads` is the share of reads, and the others are writes. With
+    `read_first`, each write is preceded by a read of its key."""
 
     summary: str
     reads: float
@@ -43,16 +45,16 @@ MIXES = {
     "F": Mix("50 % reads, 50 % read-modify-writes", 0.5, read_first=True),
     "W": Mix("only writes", 0.0),
 }
-"""W is not one of YCSB."""
+"""The workloads by letter. A, B, C and F follow YCSB; W is an addition."""
 
 
 class Load(Record):
-    """Requests to the keys that `LoadGenerator.fill` has written.
+    """Description of a load on the keys that `LoadGenerator.fill` has written.
 
-    A client has one request outstanding at most. Clients are spread evenly over `connections`; with
-    0 they share one client library, as the tasks of an `AsyncStore` do. Without a `rate`
-    (operations a second, of all clients) a client sends its next request when the last one is
-    answered.
+    Each client has at most one request outstanding. The clients are spread evenly over
+    `connections` connections. If that is 0, they share one instance of the client library, as the
+    tasks of an `AsyncStore` do. `rate` is in operations a second, for all clients together. If it
+    is 0, a client sends its next request as soon as the previous one is answered.
     """
 
     mix: Mix
@@ -63,31 +65,35 @@ class Load(Record):
 
 
 class Turn(Record):
-    """Result of one load for some time. Latencies are those of whole operations."""
+    """Measurement of one load during one round. Each latency covers a whole operation, so a
+    read-modify-write counts as one."""
 
     operations: int
     seconds: float
     planned_seconds: float
-    """The part of `seconds` before the wait for the last answers."""
+    """Seconds during which operations were to be started. `seconds` also includes the wait for the
+    last answers."""
     reads: Latencies
     writes: Latencies
     delays: Latencies
-    """Times for which operations were due while a client was idle."""
+    """Lateness of the load generator: for how long each operation was due, with a client free to
+    send it, before it was sent."""
     generator_cores: float
     """CPU use of the load generator's busier thread: its own, or that of ZeroMQ."""
     late_ms: float
-    """Mean of the `delays`."""
+    """Mean lateness of the load generator in sending an operation: the mean of `delays`, in ms."""
     unsent: int
     """Number of planned operations that were given up."""
     retried: int
     """Number of requests that the client library had to send again."""
     slot_seconds: float
     timeline: list[tuple[int, float]]
-    """Number of finished operations, and their longest latency in ms, for each slot."""
+    """For each time slot of `slot_seconds`: the number of operations that finished in it, and their
+    longest latency in ms."""
     fault_at: float | None
     """Seconds from the start to the fault, if there was one."""
     warm_up_max_ms: float = 0.0
-    """Longest latency of the warm-up, which is in no other figure."""
+    """Longest latency during the warm-up. No other figure includes the warm-up."""
 
     @property
     def per_second(self) -> float:
@@ -127,7 +133,8 @@ class Turn(Record):
 
 
 def latencies_of(turns: list[Turn], *kinds: str) -> Latencies:
-    """Return the latencies of these `KINDS` of operations in all turns."""
+    """Return one histogram of the latencies in all these measurements, for the given kinds of
+    operation ("reads", "writes")."""
     return Latencies.total(getattr(turn, kind) for turn in turns for kind in kinds)
 
 
@@ -140,8 +147,11 @@ def throughput(turns: list[Turn]) -> float:
 
 
 def misses_rate(rate: int, turns: list[Turn]) -> bool:
-    """Return whether the server fell behind the requested rate. Even a server that keeps up
-    finishes one latency late, so the latency of the first answers is taken off the duration."""
+    """Return whether the server fell behind the requested rate.
+
+    Even a server that keeps up answers the last request one latency after the planned end. So the
+    latency of the first answers is subtracted from the duration.
+    """
 
     def reached(turn: Turn) -> float:
         latency = next((longest for count, longest in turn.timeline if count), 0.0) / 1000
@@ -152,5 +162,6 @@ def misses_rate(rate: int, turns: list[Turn]) -> bool:
 
 @lru_cache(maxsize=1)
 def zipfian_weights(keys: int) -> array[float]:
-    """Return the cumulative weights of keys whose frequency falls with their number."""
+    """Return the cumulative weights for drawing one of `keys` keys from a Zipfian distribution, in
+    which the first key is the most frequent."""
     return array("d", accumulate(rank**-ZIPFIAN_EXPONENT for rank in range(1, keys + 1)))
