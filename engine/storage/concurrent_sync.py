@@ -1,4 +1,4 @@
-"""Syncs of several files at the same time, which a disk completes in about the time of one."""
+"""Concurrent fsync of several files, which takes a disk about as long as the fsync of one."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ THREADS_MAX = 16
 
 
 def sync_together(paths: Sequence[str]) -> None:
-    """Return when these files, and the names in these directories, survive power loss.
+    """Fsync these files and directories concurrently, and return when all are durable.
 
     Raises OSError with the path that failed.
     """

@@ -10,7 +10,8 @@ from __future__ import annotations
 from engine.record import Record
 
 NOOP, COMMAND, CONFIG = 0, 1, 2
-"""Kinds of entries."""
+"""Kinds of log entries: an empty entry, a command for the state machine, and a membership
+configuration."""
 
 
 class Entry(Record):
@@ -23,8 +24,8 @@ class Entry(Record):
 
 
 class Append(Record):
-    """Entries with the indexes `first`, `first` + 1 …; they replace existing entries from `first`
-    on.
+    """Request to write entries to a group's log at the indexes `first`, `first` + 1 and so on. Any
+    existing entries from `first` on are replaced.
 
     There is at least one entry, and `first` is at most one beyond the end of the log.
     """
@@ -43,11 +44,11 @@ class HardState(Record):
 
 
 class SnapshotMarker(Record):
-    """A snapshot covers all entries up to index `last`, which has this `term`; `config` is the one
-    at that index.
+    """Log record that says that a snapshot covers all entries up to index `last`. `term` is the
+    term of that entry, and `config` the membership configuration at that index.
 
-    If the log has that entry with that term, or already starts there or later, the entries behind
-    it stay; otherwise the group's whole log is dropped and continues at `last` + 1.
+    If the log has that entry with that term, or already starts there or later, the entries after it
+    stay. Otherwise the group's whole log is dropped, and continues at `last` + 1.
     """
 
     group: int
@@ -70,12 +71,12 @@ class LogEnd(Record):
 
 
 class RecoveredLog(Record):
-    """Recovered state of one group.
+    """State of one Raft group, as read from the log at start-up.
 
-    `terms` and `sizes` (bytes of the body) are those of the entries after `base`; `configs` are
-    (index, body) of entries of kind CONFIG. `missing_until` is set if durable entries were damaged:
-    the log is known to have reached this end, and the member must not vote before its log reaches
-    it again.
+    `base` marks the latest snapshot. `terms` and `sizes` (bytes of the body) describe the entries
+    after it, and `configs` has (index, body) of those of kind CONFIG. `missing_until` is set if
+    durable entries were lost to damage. It is the end that the log is known to have had; the member
+    must not vote until its log reaches that end again.
     """
 
     term: int

@@ -10,7 +10,9 @@ from engine.kernels.count_merge import DamagedBlock
 from engine.storage.sorted_runs import BLOCK_BYTES, HEADER_BYTES, SegmentRange
 
 Merge = Callable[[Sequence[SegmentRange], int, int], tuple[int, int, int]]
-"""`merge_to_section` of a kernel, with all arguments bound but segments, output file and offset."""
+"""Function that merges segments into one, given the segments, an output descriptor and an offset.
+It returns (offset, length, records). It is a compiled `merge_to_section` with its other arguments
+bound."""
 
 _WINDOW_BYTES = 2 * HEADER_BYTES + BLOCK_BYTES
 _LAST_KEY_BYTES = 4 << 10
@@ -18,20 +20,20 @@ _OUTPUT_BYTES = 1 << 20
 
 
 def fan_in(memory: int) -> int:
-    """Return the number of segments that can be merged at once in `memory` bytes, at least 2.
+    """Return how many sorted segments can be merged at once in `memory` bytes; at least 2.
 
-    A segment takes a window of one block and its last key, if no record is huge; the output takes
-    a megabyte.
+    Each segment needs a buffer for one block and for its last key, assuming that no record is huge.
+    The output needs a megabyte.
     """
     return max(2, (memory - _OUTPUT_BYTES) // (_WINDOW_BYTES + _LAST_KEY_BYTES))
 
 
 def plan_merge(count: int, width: int) -> list[tuple[int, int]]:
-    """Plan one pass over `count` segments: ranges [start, end), each of which becomes one segment.
+    """Plan one pass that reduces `count` segments to `width`, the number that can be merged at
+    once. Return index ranges [start, end); the segments of each range become one.
 
-    A range of one segment is not rewritten: no more is rewritten than necessary to reach `width`
-    segments. If one pass is not enough (`count` > `width` squared), all ranges have `width`
-    segments.
+    A range with a single segment is not rewritten, so the pass rewrites no more than necessary. If
+    one pass is not enough (`count` > `width` squared), all ranges have `width` segments.
     """
     assert width >= 2, width
     ranges: list[tuple[int, int]] = []
@@ -45,12 +47,12 @@ def plan_merge(count: int, width: int) -> list[tuple[int, int]]:
 
 
 class MultiPassMerge:
-    """External merge: reduces segments to few enough to be merged at once, by passes through
-    temporary files in `folder`.
+    """External merge that reduces sorted segments until they are few enough to be merged at once.
+    Its passes write temporary files in `folder`.
 
-    Use it as a context manager: `segments` are those to merge, in the given order. The `segment` of
-    a DamagedBlock that leaves the `with` block (or a pass) is an index of the *given* list; damage
-    to a temporary file is DamagedData.
+    Use it as a context manager, and merge its `segments`, in their order, inside the block. If a
+    DamagedBlock is raised in the block or in a pass, its `segment` is translated to an index into
+    the original list. Damage to a temporary file is raised as DamagedData instead.
     """
 
     def __init__(

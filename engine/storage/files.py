@@ -1,8 +1,8 @@
 """Durable file operations, and locks on directories.
 
-A rename is atomic, but it is durable only after the directory was synced, and the file's content
-only after the file was. `write_atomically` does all three. Nothing else in the engine may call
-fsync but the functions here, so that "durable" has one meaning.
+A rename is atomic, but it is durable only after an fsync of the directory, and the file's content
+only after an fsync of the file. `write_atomically` does all three steps. Only the functions in this
+module may call fsync, so that "durable" means the same everywhere in the engine.
 """
 
 from __future__ import annotations
@@ -18,9 +18,10 @@ from engine.static_typing import Callable, Iterator
 _PRIVATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 _READ_BYTES = 1 << 20
 _FREED_BYTES = 8 << 20
-"""Bytes of a file that are freed at a time."""
+"""Bytes by which `remove_in_steps` truncates a large file in each step."""
 _F_FULLFSYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
-"""The command of macOS that also flushes the drive's cache, which its fsync does not."""
+"""The `fcntl` command with which macOS syncs a file and flushes the drive's cache, which its fsync
+does not do. None on other systems."""
 _NOT_SUPPORTED = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY)
 """Errors of file systems without F_FULLFSYNC, such as SMB, WebDAV and ZFS."""
 
@@ -73,9 +74,11 @@ def _full_sync(fd: int, command: int) -> None:
 
 
 def remove_tree(path: str) -> None:
-    """Remove one of our directories and its content; missing files are ignored. Raises OSError.
+    """Remove a directory that engine owns, with its content. Missing files are ignored. Raises
+    OSError.
 
-    `shutil.rmtree` is for trees that other users may change; importing it takes 3 ms.
+    `shutil.rmtree` is not used because its import takes 3 ms, and its protection is needed only for
+    trees that other users may change.
     """
     try:
         with os.scandir(path) as entries:
@@ -160,12 +163,14 @@ def write_atomically(
     sync: bool = True,
     mode: int = 0o666,
 ) -> None:
-    """Replace the content of `path` atomically: readers see all of `data` or the old content. An
-    iterator yields the content in chunks; if it raises an exception, the old content stays.
+    """Replace the content of `path` atomically: readers see either the old content or all of
+    `data`.
 
-    With `sync` it is durable on return. `mode` is restricted by the umask. On OSError nothing has
-    changed under `path`; only if the very last step, syncing the directory, failed, `path` is new
-    but may be lost.
+    `data` may be an iterator of chunks; if that raises an exception, the old content stays. With
+    `sync` the new content is durable on return. `mode` is restricted by the umask.
+
+    After an OSError `path` is unchanged, with one exception: if only the final fsync of the
+    directory failed, `path` has the new content, but a power loss may undo that.
     """
     folder, name = os.path.split(path)
     temporary = os.path.join(folder, f".{name}.{os.getpid()}.{os.urandom(4).hex()}")
@@ -187,7 +192,7 @@ def write_atomically(
 
 
 def is_disk_full(error: OSError) -> bool:
-    """Return whether an error means that there is no disk space, for all users or for this one."""
+    """Return whether an error means that the disk is full or the user's quota is used up."""
     return error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
@@ -235,8 +240,9 @@ class DirectoryLock(Closeable):
         _held_locks.add(self)
 
     def _write_pid(self) -> None:
-        """Overwrite the pid in place, which works on a full disk. If there is no space for a new
-        file, the directory is locked all the same."""
+        """Write this process's pid into the lock file. Overwriting in place works even on a full
+        disk. If the file is new and there is no space, the pid is left out, and the lock is still
+        held."""
         text = b"%d\n" % os.getpid()
         try:
             os.pwrite(self._fd, text, 0)
@@ -246,7 +252,8 @@ class DirectoryLock(Closeable):
                 raise
 
     def is_valid(self) -> bool:
-        """Return whether the locked file still has its name: its last owner may have removed it."""
+        """Return whether the locked file is still the directory's file `lock`. The previous holder
+        may have removed it."""
         try:
             return os.fstat(self._fd).st_ino == os.stat(os.path.join(self.path, "lock")).st_ino
         except FileNotFoundError:

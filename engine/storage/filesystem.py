@@ -18,7 +18,7 @@ from engine.storage import files
 IOV_MAX = 1024
 """Maximum number of buffers in one system call."""
 UNLIMITED = 1 << 62
-"""Free space of a disk whose size is unknown."""
+"""Value that `free_bytes` returns for a disk whose size is unknown."""
 
 
 class File(Protocol):
@@ -66,7 +66,7 @@ class Directory(Protocol):
 
 
 class LocalFile(files.OpenFile):
-    """A `File` with a file descriptor."""
+    """A `File` in the real file system, accessed through a descriptor."""
 
     def size(self) -> int:
         return os.fstat(self._fd).st_size
@@ -125,7 +125,7 @@ class LocalDirectory(files.OpenFile):
         return stats.f_bavail * stats.f_frsize if stats.f_blocks else UNLIMITED
 
     def used_bytes(self) -> int:
-        """Return the disk space of its files. Raises OSError."""
+        """Return the disk space that the files in the directory occupy. Raises OSError."""
         total = 0
         with os.scandir(self.path) as entries:
             for entry in entries:

@@ -94,8 +94,8 @@ class Journal(OpenFile):
             raise
 
     def append(self, records: Iterable[object]) -> int:
-        """Write registered messages, all or (on OSError) none, and return the bytes written. They
-        are durable after `sync`."""
+        """Append messages (of classes registered with the codec), and return the number of bytes
+        written. After an OSError none of them is written. They are durable after `sync`."""
         group = bytearray()
         sequence = self._sequence
         for record in records:
@@ -128,7 +128,8 @@ class Journal(OpenFile):
         return self._end
 
     def mark_synced(self, end: int) -> None:
-        """Record that all bytes before `end` are durable, for later records to say."""
+        """Note that all bytes before the offset `end` are durable. Later records store this offset,
+        which lets recovery tell damage from a torn write."""
         self._durable = end
 
 
@@ -161,7 +162,8 @@ def _read_salt(path: str, data: bytes) -> bytes:
 
 
 def _recover(path: str, data: bytes, salt: int) -> tuple[list[object], int]:
-    """Return (records, offset of the first record that does not verify)."""
+    """Decode the journal's records. Return them, and the offset of the first record that does not
+    verify. Raises DamagedData if that record is known to have been durable."""
     records: list[object] = []
     end = HEADER.size
     while (record := _verify(data, end, salt)) and record[0] == len(records) + 1:
@@ -179,8 +181,9 @@ def _recover(path: str, data: bytes, salt: int) -> tuple[list[object], int]:
 
 
 def _later_records(data: bytes, invalid: int, salt: int) -> Iterator[tuple[int, int, int]]:
-    """Yield (start, sequence, durable) of each valid record behind an invalid one, whose length
-    cannot be trusted."""
+    """Yield (start, sequence, durable) for each valid record after the invalid one at the offset
+    `invalid`. The search goes byte by byte, because the invalid record's length cannot be trusted.
+    """
     start = invalid + 1
     while start < len(data) - RECORD.size:
         if record := _verify(data, start, salt):

@@ -62,11 +62,12 @@ PREFIX = "log-"
 _OFFSET_BITS = 32
 OFFSET_MAX = (1 << _OFFSET_BITS) - 1
 NUMBER_MAX = (1 << 31) - 1
-"""Keeps positions below 2^63."""
+"""Highest segment number. It keeps log positions (segment number * 2^32 + offset) below 2^63."""
 
 
 def make_position(number: int, offset: int) -> int:
-    """Return the position of a byte of a segment."""
+    """Combine a segment's number and an offset in it into one integer, a position in the whole
+    log."""
     return number << _OFFSET_BITS | offset
 
 
@@ -122,8 +123,8 @@ def pack_header(header: SegmentHeader) -> bytes:
 
 
 def parse_header(data: bytes, name: str, number: int) -> SegmentHeader | None:
-    """Return the header of a segment, from whichever copy verifies; RefusedError for another
-    version."""
+    """Return the header of a segment from either of its two copies, or None if neither verifies.
+    Raises RefusedError for another format version."""
     for header in (data[:HEADER_BYTES], data[-HEADER_BYTES:]):
         if len(header) < HEADER_BYTES:
             break
@@ -141,11 +142,12 @@ def parse_header(data: bytes, name: str, number: int) -> SegmentHeader | None:
 
 
 class RecordColumns(Record):
-    """Verified records of a segment, one column per field; `offsets` are in the segment.
+    """Verified records of a log segment, stored as one array for each field.
 
-    `kinds` has two bytes per record, its kind and the kind of the entry. `runs` are the indexes of
-    records that do not continue the entries of the same group; `configs` those of CONFIG entries.
-    `end` is where the last record ends and `previous` its CRC.
+    `offsets` are within the segment. `kinds` has two bytes for each record: the kind of the record
+    and the kind of its entry. `runs` lists the records that begin a run, that is, all but the
+    entries that directly follow the previous entry of the same group. `configs` lists the CONFIG
+    entries. `end` is the offset at which the last record ends, and `previous` is that record's CRC.
     """
 
     kinds: bytes
@@ -165,21 +167,25 @@ class RecordColumns(Record):
 def scan(
     data: bytes, start: int, header: SegmentHeader, previous: int, origin: int = 0
 ) -> RecordColumns:
-    """Return the chained records that verify, from `start` on. `data` begins at the offset `origin`
-    of its segment; offsets in the result refer to `data`."""
+    """Parse records from the offset `start` of `data`, up to the first one that does not verify or
+    does not continue the CRC chain from `previous`.
+
+    `data` begins at the offset `origin` of its segment. Offsets in the result refer to `data`.
+    """
     seed, position = crc_seed(header.salt), make_position(header.number, origin)
     return _to_columns(kernel.scan(data, start, seed, position, previous))
 
 
 def claimed_size(data: bytes) -> int:
-    """Return the size of the record that `data` begins with, by its head, which is not verified."""
+    """Return the size that the first record in `data` claims to have. Its head is not verified."""
     return record_bytes(int.from_bytes(data[12:16], "little"))
 
 
 def scan_for_records(
     data: bytes, start: int, header: SegmentHeader, origin: int = 0
 ) -> RecordColumns:
-    """Return all records that verify from `start` on; only valid records have trusted lengths."""
+    """Search `data` from `start` on for all records that verify, even after invalid bytes. The
+    search skips ahead by a record's length only if that record is valid."""
     seed, position = crc_seed(header.salt), make_position(header.number, origin)
     return _to_columns(kernel.search(data, start, seed, position))
 

@@ -16,10 +16,12 @@ from engine.storage.entries import Append, Entry, HardState, LogEnd, RecoveredLo
 from engine.storage.log_format import HEAD_BYTES, STATE_BYTES, record_bytes, segment_of
 
 NO_POSITION = 1 << 63
-"""Position for a group without entries, which needs no segment: greater than any other."""
+"""Log position that stands for "no entry". It is greater than any real one, so a group without
+entries keeps no segment alive."""
 CACHED_ENTRIES_MAX = 4096
-"""Number of entries in memory. Each takes 300 bytes more there than in the log, so a limit of bytes
-alone would let small ones take several times as much."""
+"""Maximum number of log entries that are cached in memory. An entry takes 300 bytes more in memory
+than in the log, so with a limit on bytes alone, small entries could take several times that limit.
+"""
 
 
 def encoded_size(write: Append | HardState | SnapshotMarker) -> int:
@@ -30,7 +32,8 @@ def encoded_size(write: Append | HardState | SnapshotMarker) -> int:
 
 
 class EntryColumns(Record):
-    """Consecutive entries: positions and terms have 64 bits, sizes 32."""
+    """Log positions, body sizes and terms of consecutive entries, as three arrays. Positions and
+    terms have 64 bits, sizes 32."""
 
     positions: array[int]
     sizes: array[int]
@@ -38,19 +41,21 @@ class EntryColumns(Record):
 
 
 class GroupIndex:
-    """Index of one group. Entries are known from index `known_after.last` + 1 on, without a gap.
+    """In-memory index of one Raft group's entries in the write-ahead log.
 
-    `known_after` is the base, or a later index if entries in between are unknown: a *gap*, left
-    only by damage or by a segment that a later snapshot made unnecessary.
+    It knows consecutive entries from the index `known_after.last` + 1 on. `known_after` is normally
+    the `base`, the last entry that the snapshot covers. It is later if the entries in between are
+    unknown. Such a *gap* is left only by damage, or by the removal of a segment that a later
+    snapshot made unnecessary.
 
     Invariants, which `check` asserts:
 
-    * Each known entry has a position, a size, a term and a place in `cached`; none is known at or
+    * Each known entry has a position, a size, a term and a slot in `cached`. No entry is known at or
       before the base.
     * Positions increase with the index, so the first one is the oldest that the group needs.
-    * A cached entry has the term and the size of its index.
+    * A cached entry has the term and the size that are recorded for its index.
     * `configs` are known entries, in order.
-    * The last pin keeps the segment of the first entry.
+    * The last of the `pins` protects the segment of the first entry from removal.
     """
 
     def __init__(self, number: int) -> None:
@@ -62,14 +67,15 @@ class GroupIndex:
         self.sizes = array("I")
         self.terms = array("Q")
         self.cached: list[Entry | None] = []
-        """The entries themselves, as far as they are in memory; see `EntryCache`."""
+        """For each known entry, the entry itself if it is cached in memory, else None; see
+        `EntryCache`."""
         self.configs: list[tuple[int, bytes]] = []
         self.missing_until: LogEnd | None = None
         self.reset_at = 0
         """Position of the record that reset the group's log; 0 if there is none."""
         self.pins: deque[tuple[int, int]] = deque()
-        """(position, oldest needed): once everything before `position` is durable, the group needs
-        no entry before the position `oldest needed`."""
+        """Pairs (position, oldest needed) that protect segments from removal. Once the log is
+        durable up to `position`, the group needs no entry before the position `oldest needed`."""
 
     @property
     def first(self) -> int:
@@ -92,7 +98,8 @@ class GroupIndex:
         return self.known_after.last > self.base.last
 
     def replace(self, first: int, columns: EntryColumns, configs: list[tuple[int, bytes]]) -> None:
-        """Replace the entries from `first` on."""
+        """Replace the index data of the entries from `first` on by `columns`. `configs` has (index,
+        body) of the configuration entries among the new ones."""
         keep = first - self.known_after.last - 1
         if not 0 <= keep <= len(self.terms):
             self._drop_entries_up_to(LogEnd(0, first - 1))
@@ -107,7 +114,8 @@ class GroupIndex:
         self._clear_missing()
 
     def write_entries(self, batch: RecordBatch, first: int, entries: tuple[Entry, ...]) -> None:
-        """Write entries that replace those from `first` on. Raises ValueError."""
+        """Add entries to a batch of records and to this index, replacing any entries from `first`
+        on. Raises ValueError if there are none, or if `first` is outside the log."""
         last = self.known_after.last + len(self.terms)
         if not entries or not self.base.last < first <= last + 1:
             raise ValueError(f"{len(entries)} entries from {first} on, after {self.end}")
@@ -142,25 +150,28 @@ class GroupIndex:
         self._clear_missing()
 
     def reset(self, base: SnapshotMarker, position: int) -> None:
-        """Start an empty log after `base`, whatever it had before."""
+        """Drop all entries, and start an empty log after the snapshot `base`. `position` is that of
+        the record that causes the reset."""
         self.base, self.reset_at = base, position
         self._drop_entries_up_to(LogEnd(base.term, base.last))
 
     def load_state(self, term: int, vote: int, end: LogEnd) -> None:
-        """Apply a hard state record, which also has the end of the log."""
+        """Apply a hard-state record during recovery: set term and vote. If the record names another
+        `end` of the log than the index has, the known entries are dropped."""
         self.term, self.vote = term, vote
         if end != self.end:
             self._drop_entries_up_to(end)
         self._clear_missing()
 
     def load_lost(self, end: LogEnd) -> None:
-        """Apply a record that the log is known to have reached this end."""
+        """Record that the log once reached `end`, so that its entries count as missing until it
+        reaches that end again."""
         if self.missing_until is None or end > self.missing_until:
             self.missing_until = end
         self._clear_missing()
 
     def drop_entries(self) -> None:
-        """Drop all entries after the base."""
+        """Drop all entries that the snapshot does not cover."""
         self._drop_entries_up_to(LogEnd(self.base.term, self.base.last))
 
     def _clear_missing(self) -> None:
@@ -210,7 +221,8 @@ class GroupIndex:
         return record_bytes(len(self.base.config))
 
     def first_at(self, position: int) -> int:
-        """Return the index of the first entry at or after a position; `last` + 1 without one."""
+        """Return the index of the first entry at or after a log position, or `last` + 1 if there is
+        none."""
         return self.first + bisect_left(self.positions, position)
 
     def bytes_from(self, position: int) -> int:
@@ -218,7 +230,8 @@ class GroupIndex:
         return sum(map(record_bytes, self.sizes[bisect_left(self.positions, position) :]))
 
     def write_again(self, batch: RecordBatch, first: int, entries: tuple[Entry, ...]) -> None:
-        """Write known entries from `first` on again, and use their new positions."""
+        """Copy existing entries, from the index `first` on, into a new batch of records, and point
+        the index at the copies."""
         positions, _, _, _ = batch.put_entries(self.number, first, entries)
         start = first - self.first
         self.positions[start : start + len(entries)] = positions
@@ -237,7 +250,8 @@ class GroupIndex:
             batch.put_missing_end(self.number, self.missing_until.last, self.missing_until.term)
 
     def write_segment_head(self, batch: RecordBatch) -> None:
-        """Write what each segment begins with."""
+        """Write this group's records with which every segment begins: its snapshot marker, its hard
+        state and, if entries are missing, the end that its log once had."""
         self.write_base(batch)
         self.write_state(batch)
         self.write_lost(batch)
@@ -245,30 +259,35 @@ class GroupIndex:
     # --- needed segments -------------------------------------------------------------------------
 
     def pin(self, position: int) -> None:
-        """Record which entries are needed once everything before `position` is durable."""
+        """Note that, once the log is durable up to `position`, this group needs nothing before its
+        current first entry. Older segments stay protected until then."""
         oldest = self.positions[0] if self.positions else NO_POSITION
         if not self.pins or self.pins[-1][1] != oldest:
             self.pins.append((position, oldest))
 
     def oldest_needed(self, durable: int) -> int:
-        """Return the position of the oldest entry that is needed, given what is durable."""
+        """Return the position of the oldest entry that this group needs, if the log is durable up
+        to `durable`."""
         while len(self.pins) > 1 and self.pins[1][0] <= durable:
             self.pins.popleft()
         return min((oldest for _, oldest in self.pins), default=NO_POSITION)
 
     def has_entries_in(self, segment: int) -> bool:
-        """Return whether the group has entries in this segment or an older one, or lacks some."""
+        """Return whether the group has entries in this segment or an older one. Always True while
+        entries of the group are missing because of damage."""
         oldest = self.positions[0] if self.positions else NO_POSITION
         return self.missing_until is not None or segment_of(oldest) <= segment
 
     def needs_segment(self, segment: int, durable: int) -> bool:
-        """Return whether the group needs this segment, or an older one, given what is durable."""
+        """Return whether the group needs this segment or an older one, if the log is durable up to
+        `durable`."""
         return self.missing_until is not None or segment_of(self.oldest_needed(durable)) <= segment
 
 
 class EntryCache:
-    """Limits the entries that all groups keep in memory to the most recently written ones: `limit`
-    bytes of the log, and `CACHED_ENTRIES_MAX` entries."""
+    """Bookkeeping that evicts old log entries from memory. Across all groups, only the most
+    recently written entries stay cached: at most `limit` bytes of log, and `CACHED_ENTRIES_MAX`
+    entries."""
 
     def __init__(self, limit: int) -> None:
         self._spans: deque[tuple[GroupIndex, int, int, int]] = deque()
@@ -277,8 +296,8 @@ class EntryCache:
         self._bytes_left, self._entries_left = limit, CACHED_ENTRIES_MAX
 
     def add(self, group: GroupIndex, end: int, size: int, count: int) -> None:
-        """Record `count` entries that take the `size` bytes before position `end`, and evict the
-        oldest ones over a limit."""
+        """Register `count` newly cached entries, which take the `size` bytes before the log
+        position `end`. Evict the oldest entries if a limit is exceeded."""
         self._spans.append((group, end, size, count))
         self._bytes_left -= size
         self._entries_left -= count
@@ -286,7 +305,8 @@ class EntryCache:
             self._evict()
 
     def _evict(self) -> None:
-        """Evict the oldest entries. Small ones go many at a time, which costs each write less."""
+        """Evict the oldest entries from the cache. Small entries are evicted many at a time, which
+        lowers the cost per write."""
         begins: dict[GroupIndex, int] = {}
         ends: dict[GroupIndex, int] = {}
         while self._bytes_left < 0 or self._entries_left < CACHED_ENTRIES_MAX // 16:

@@ -1,13 +1,13 @@
-"""The segment that an open of the write-ahead log begins, and the segments that it replaces.
+"""The new segment that is written each time the write-ahead log is opened.
 
-A start never appends behind a crash. Its new segment has another salt, so that no torn record can
-verify again, and it repeats the entries that were not known to be durable: after a failed fsync,
-data that was read may be only in the page cache. The segment is renamed to its final name when it
-is durable, so that a crash while opening changes nothing.
+After a crash the log never appends to its old segment. The new segment has another salt, so that no
+torn record can verify again. It also repeats the entries that were not known to be durable, because
+after a failed fsync, data that was read back may exist only in the page cache. The segment gets its
+final name only when it is durable, so a crash while opening changes nothing.
 
-So that starts add no disk space, the new segment also repeats the entries of the last segments if
-those are mostly empty. It then continues the log where the first of them did, which makes all their
-records dead (see `log_format`), and they are removed.
+Restarts should not use up disk space. So if the last segments are mostly empty, the new segment
+repeats their entries too, and continues the log from where the first of them began. That makes all
+their records dead (see `log_format`), and they are removed.
 """
 
 from __future__ import annotations
@@ -28,14 +28,19 @@ from engine.storage.recovery import Recovery, live_segments
 from engine.storage.segments import Segment
 
 SAVED_PER_COPIED = 2
-"""Unused bytes that the replacement of segments must free for each byte that it copies."""
+"""Mostly empty segments are compacted at start-up only if that frees more than this many unused
+bytes for each byte that it copies."""
 COPIED_BYTES_MAX = 256 << 20
-"""Limit of the records that one start copies."""
+"""Maximum bytes of records that are copied at start-up to compact mostly empty segments."""
 
 
 def choose_continuation(recovery: Recovery, free_bytes: int) -> tuple[int, int]:
-    """Return where the new segment continues the log: (position, CRC of the record before). That is
-    the durable end, or the beginning of the segments that are worth replacing."""
+    """Choose the point from which the segment written at start-up continues the log. Return
+    (position, CRC of the record before it).
+
+    It is the end of the durable log, or an earlier point if it pays to copy the last segments'
+    entries and remove those segments.
+    """
     best = durable, _ = recovery.durable_end()
     if recovery.is_damaged:
         return best
@@ -56,7 +61,8 @@ def choose_continuation(recovery: Recovery, free_bytes: int) -> tuple[int, int]:
 
 
 def _oldest_replaceable(recovery: Recovery, durable: int) -> int:
-    """Return the number of the oldest segment that may be replaced."""
+    """Return the number of the oldest segment whose entries may be copied into the new segment at
+    start-up."""
     last, groups = segment_of(durable), recovery.groups.values()
     if lost := [group for group in groups if group.missing_until is not None]:
         # Segments with damaged or discarded entries stay, for an operator who wants their content.
@@ -66,7 +72,8 @@ def _oldest_replaceable(recovery: Recovery, durable: int) -> int:
 
 
 def replaced_segments(recovery: Recovery, position: int) -> list[Segment]:
-    """Return the segments to remove once a durable one continues the log at this position."""
+    """Return the segments that are obsolete once a new, durable segment continues the log from
+    `position`."""
     if recovery.is_damaged:
         return []
     live = live_segments(recovery.segments)
@@ -80,9 +87,12 @@ def replaced_segments(recovery: Recovery, position: int) -> list[Segment]:
 def write_opening_records(
     segment: Segment, groups: Sequence[GroupIndex], segments: Segments
 ) -> RecordBatch:
-    """Write the headers of a new segment, the whole state of each group, and the entries from where
-    it continues the log. Return the last batch, whose watermark covers all others. Raises
-    DamagedData, OSError."""
+    """Fill the segment that is created at start-up: write its headers, the whole state of each
+    group, and copies of the entries after the position from which it continues the log.
+
+    Return the last batch of records, whose watermark declares all earlier ones durable. Raises
+    DamagedData, OSError.
+    """
     assert segment.header is not None
     file, continues = segment.file, segment.header.continues
     batch = RecordBatch(0, segment.seed, segment.start, segment.header.chain, continues)

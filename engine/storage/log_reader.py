@@ -18,8 +18,8 @@ READ_BYTES = 1 << 20
 
 
 def last_within(group: GroupIndex, first: int, last: int, limit: int) -> int:
-    """Return the index of the last entry from `first` on so that all bodies fit `limit` bytes; at
-    least `first`."""
+    """Return the highest index up to `last` such that the bodies of the entries from `first` on fit
+    in `limit` bytes. The result is at least `first`."""
     start = first - group.first
     total = 0
     for count, size in enumerate(group.sizes[start : last + 1 - group.first]):
@@ -60,7 +60,8 @@ def _read_some(segments: Segments, group: GroupIndex, first: int, last: int) -> 
 
 
 def read_tail(segments: Segments, group: GroupIndex, first: int) -> Iterator[list[Entry]]:
-    """Yield the entries of a group from `first` on, in parts. Raises DamagedData, OSError."""
+    """Yield the entries of a group from `first` to the end of its log, in lists of about
+    `READ_BYTES`. Raises DamagedData, OSError."""
     while first <= group.last:
         part = _read_some(segments, group, first, group.last)
         yield part

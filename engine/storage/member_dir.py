@@ -41,17 +41,20 @@ VERSION = 1
 VERSION_MAX = 5
 """Highest version of `member`, and highest format level of a store, that this release knows."""
 MEMBER_BITS = 53
-"""Small enough that every JSON parser represents the number exactly."""
+"""Number of bits in a member ID: few enough that every JSON parser represents the ID exactly."""
 FORCED, NEXT_LOG = "forced", "next-log"
 
 
 class MemberDirectory:
-    """An opened and locked data directory: `member`, and `log`, a `LocalDirectory`.
-    `former_member` is the ID before `switch_member`, or 0."""
+    """A replica's data directory, opened and locked.
+
+    `member` is the replica's member ID, and `log` the `LocalDirectory` with its log and snapshots.
+    `former_member` is the ID that it had before `switch_member`, or 0.
+    """
 
     def __init__(self, path: str) -> None:
-        """Open and lock it. Raises NotFoundError if it was never created, RefusedError if another
-        process uses it, UsageError."""
+        """Open and lock the directory. Raises NotFoundError if it was never created, RefusedError
+        if another process uses it, and UsageError if it cannot be read."""
         self.path = os.path.abspath(path)
         self.member, self.version = _read_member(path)
         self._lock = DirectoryLock(self.path)
@@ -66,7 +69,8 @@ class MemberDirectory:
             raise
 
     def raise_version(self, version: int) -> None:
-        """Write a higher version, so that earlier releases refuse the directory. Raises OSError."""
+        """Write a higher format version into the file `member`, so that earlier releases refuse the
+        directory. Raises OSError."""
         _write_ids(self._member_file, version, member=self.member)
         self.version = version
 
@@ -79,8 +83,11 @@ class MemberDirectory:
         return LocalDirectory(path)
 
     def switch_member(self, member: int) -> str:
-        """Replace the ID and the log, which must be closed, atomically. Return the path at which
-        the previous ones are kept. Raises OSError."""
+        """Atomically give the directory the new ID `member`, and install the log from
+        `begin_next_log`. The old log must be closed.
+
+        Return the path at which the old ID and log are kept. Raises OSError.
+        """
         _write_ids(os.path.join(self.path, FORCED), member=member, former=self.member)
         self._complete_switch()
         return self._former_path
@@ -90,7 +97,8 @@ class MemberDirectory:
         return os.path.join(self.path, f"former-{self.former_member}")
 
     def _complete_switch(self) -> None:
-        """Do the steps after `forced` was written; each can be repeated after a crash."""
+        """Finish a change of the member ID that the file `forced` has committed: move the old log
+        aside and install the new one. Each step can be repeated after a crash."""
         self.member, self.former_member = _read_forced(os.path.join(self.path, FORCED))
         log, next_log = os.path.join(self.path, "log"), os.path.join(self.path, NEXT_LOG)
         if not os.path.isdir(next_log):
@@ -111,11 +119,11 @@ class MemberDirectory:
 
 
 def relative_to_cwd(path: str) -> str:
-    """Return the name of a path directly in the working directory, and the absolute path of any
-    other.
+    """Return only the file name if `path` is directly in the working directory, and otherwise its
+    absolute path.
 
-    The name stays valid when the working directory itself is moved, as the directory of a cluster
-    may be while its replicas run.
+    The bare name stays valid if the working directory itself is moved, which may happen to a
+    cluster's directory while its replicas run.
     """
     path = os.path.abspath(path)
     try:
@@ -126,10 +134,11 @@ def relative_to_cwd(path: str) -> str:
 
 
 def create_member_dir(path: str, member: int = 0) -> int:
-    """Create the directory durably and return the member's ID. An existing one stays as it is.
+    """Create a replica's data directory durably, and return its member ID. An existing data
+    directory is left as it is.
 
-    `member` is the ID of a founding member whose directory has never existed; 0 draws one. Raises
-    RefusedError if there are other files in the directory.
+    With `member` 0 the ID is random. Pass an ID only for a founding member whose directory has
+    never existed. Raises RefusedError if the directory contains other files.
     """
     path = os.path.abspath(path)
     try:
@@ -180,8 +189,8 @@ def _read_forced(name: str) -> tuple[int, int]:
 
 
 def read_member_id(path: str) -> int:
-    """Return the ID of the member that a directory belongs to. Raises NotFoundError if it is no
-    member's."""
+    """Return the ID of the member that a data directory belongs to. Raises NotFoundError if `path`
+    is not a data directory."""
     return _read_member(path)[0]
 
 

@@ -1,15 +1,17 @@
-"""Recovery of the write-ahead log: tells live records, torn batches and damage apart.
+"""Recovery of the write-ahead log: distinguishes valid records, torn batches and damage.
 
-Reading stops at the first position where no valid record continues the chain. It is *damage* only
-if a valid record after that position, in a live segment, has a watermark beyond it. Then the intact
-beginning counts, and each group with records behind the damage gets the greatest end that any
-surviving record mentions: its log has *missing* entries until it reaches that end again. Otherwise
-it was a batch that was never acknowledged, torn or never written: it is dropped. The rule is that
-of Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018), section 3.3,
-with a watermark instead of its identifiers.
+Reading stops at the first position where no valid record continues the chain of CRCs. Each record
+has a *watermark*, the position up to which the log was durable when the record was written. If a
+valid later record in a live segment has a watermark beyond the stop, durable data is *damaged*.
+Then the intact beginning is kept. Each group with records after the damage has *missing* entries,
+until its log again reaches the greatest end that any surviving record mentions.
+
+Without such a watermark, the stop is in a batch that was torn or never written, and so never
+acknowledged. That batch is dropped. The rule is that of Alagappan et al., "Protocol-Aware Recovery
+for Consensus-Based Storage" (FAST 2018), section 3.3, with a watermark instead of its identifiers.
 
 The oldest segments may be missing or unreadable, since they are removed once no group needs them.
-If one was still needed, the indexes show it: there is a gap between a group's base and its entries.
+If one was still needed, that shows as a gap between a group's snapshot and its first entry.
 """
 
 from __future__ import annotations
@@ -47,8 +49,8 @@ PART_BYTES = 1 << 20
 
 
 class Finding(Record):
-    """A problem found by recovery: `why` at byte `offset` of a segment; `damage`, or only a torn
-    batch."""
+    """A problem that recovery found at byte `offset` of a segment; `why` describes it. `damage` is
+    True if durable data was lost, and False if only an unacknowledged batch was torn."""
 
     segment: str
     offset: int
@@ -57,28 +59,31 @@ class Finding(Record):
 
 
 class LiveSegment(Record):
-    """A segment with live records, which lie below the position `limit`, if it has one."""
+    """A segment whose records are still part of the log ("live"). If `limit` is set, a later
+    segment has superseded the records from that position on."""
 
     segment: Segment
     header: SegmentHeader
     limit: int | None
 
     def read(self, offset: int, size: int) -> bytes:
-        """Read from the live part of the segment."""
+        """Read bytes of the segment, but none at or beyond `limit`."""
         end = min(offset + size, self.segment.size)
         if self.limit is not None and segment_of(self.limit) == self.segment.number:
             end = min(end, offset_of(self.limit))
         return self.segment.read(offset, max(0, end - offset))
 
     def read_records(self, offset: int) -> bytes:
-        """Read a part that begins with a record and holds all of it, if it is valid."""
+        """Read about `PART_BYTES` from `offset`, where a record begins. Read more if needed to
+        include all of that record."""
         data = self.read(offset, PART_BYTES)
         size = claimed_size(data)
         return data if size <= PART_BYTES else self.read(offset, size)
 
 
 class Recovery:
-    """Recovered groups, the end of the log, and the durable position."""
+    """Result of reading the write-ahead log at start-up: the index of each group, the end of the
+    log, and how much of it is known to be durable."""
 
     def __init__(self, segments: list[Segment]) -> None:
         """Read the log from its segments. Raises DamagedData, OSError."""
@@ -89,9 +94,11 @@ class Recovery:
         self.durable = 0
         """Live records before this position are known to be durable."""
         self._recent: list[tuple[int, RecordColumns]] = []
-        """Parts that may not be durable, each with the position at which it begins."""
+        """The most recently replayed chunks of records, which may not be durable. Each is paired
+        with the position at which it begins."""
         self._unconfirmed: set[int] = set()
-        """Groups whose entries after their base are not yet confirmed by a later record."""
+        """Groups whose entries after the snapshot marker no later hard-state record has confirmed
+        yet."""
         self._begin = (0, 0)
         self.segments = segments
         live = live_segments(segments)
@@ -111,13 +118,14 @@ class Recovery:
 
     @property
     def is_damaged(self) -> bool:
-        """Return whether this recovery has found damage that no record mentions yet."""
+        """Return whether this recovery has found new damage, which no earlier start has recorded in
+        the log."""
         return any(finding.damage for finding in self.findings) or bool(self._unconfirmed)
 
     @property
     def can_continue(self) -> bool:
-        """Return whether records may be appended at `end`. They would overwrite the only evidence
-        of damage, if there is any."""
+        """Return whether new records may be appended in the last segment, at `end`. That is not
+        allowed after damage, because they would overwrite the only evidence of it."""
         live = [one.segment.number for one in live_segments(self.segments)]
         return not self.is_damaged and segment_of(self.end) in live
 
@@ -199,7 +207,8 @@ class Recovery:
                 group.load_lost(LogEnd(term, index))
 
     def _fill_hole(self, group: GroupIndex) -> None:
-        """Drop the entries of a log that does not begin at its base, and report them as missing."""
+        """If there is a gap between a group's snapshot and its first entry, drop its entries and
+        report them as missing."""
         if group.has_gap:
             end, first, last = group.end, group.base.last + 1, group.known_after.last
             why = f"entries {first} to {last} of group {group.number} are missing"
@@ -210,8 +219,8 @@ class Recovery:
     # --- damaged or torn end ---------------------------------------------------------------------
 
     def _classify_tail(self, live: list[LiveSegment]) -> None:
-        """Classify what lies behind the end of the log: damage if it was durable, else a torn
-        batch."""
+        """Examine the records after the point where reading stopped. Report damage if one of them
+        proves that this point was durable, and otherwise a torn batch."""
         watermark = 0
         tail: list[tuple[RecordColumns, bytes]] = []
         for live_segment in live:
@@ -247,7 +256,8 @@ class Recovery:
             self.findings.append(Finding(segment, offset, why, False))
 
     def _collect_lost_ends(self, columns: RecordColumns, data: bytes) -> None:
-        """Collect ends of logs and votes from the surviving records behind the damage."""
+        """Salvage each group's term, vote and former end of log from the valid records that follow
+        the damage."""
         for at, number in enumerate(columns.groups):
             group = self.group(number)
             kind, index, term = columns.kinds[2 * at], columns.indexes[at], columns.terms[at]
@@ -262,7 +272,8 @@ class Recovery:
 
 
 def live_segments(segments: list[Segment]) -> list[LiveSegment]:
-    """Return the segments with live records and a valid header, by number."""
+    """Return the segments that have a valid header and records that no later segment has
+    superseded, in order of their numbers."""
     live: list[LiveSegment] = []
     limit: int | None = None
     for segment in reversed(segments):
@@ -275,7 +286,8 @@ def live_segments(segments: list[Segment]) -> list[LiveSegment]:
 
 
 def _check_records(segment: Segment, columns: RecordColumns, origin: int) -> None:
-    """Raise DamagedData for a record that verifies, but that no log can have written."""
+    """Raise DamagedData for a record whose checksum is right, but whose content this program cannot
+    have written."""
     for at in columns.runs:
         is_state = columns.kinds[2 * at] == STATE
         if columns.indexes[at] > INDEX_MAX or (is_state and columns.sizes[at] != STATE_BODY.size):

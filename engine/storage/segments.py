@@ -1,19 +1,20 @@
-"""Files of the write-ahead log: its segments, and a pool of spare ones.
+"""Files of the write-ahead log: its segments, and a pool of spare files that become the next
+segments.
 
-A segment that grows costs a sync of its size each time (190 µs against 120), so segments are
-filled with zeros in advance, in small steps that are synced one by one: a burst of zeros would
-delay every other sync for a tenth of a second. Segments that are no longer needed are recycled.
+Syncing a file that has grown also syncs its size (190 µs against 120). So spares are filled with
+zeros in advance, in small steps that are synced one by one; a burst of zeros would delay every
+other sync for a tenth of a second. Segments that are no longer needed are recycled as spares.
 
 A log begins with small segments, and each is twice as large as the last one, up to a limit. So a
 store with few writes takes little space. On a disk with little free space they stay small. If
 writes outrun the filling, a small *emergency* segment is filled while they wait.
 
-Near the end of a segment, the reserve for starts and votes on a full disk lies in a spare. So a new
-spare is synced together with the next batch.
+The log reserves some space so that a replica can start and vote on a full disk. Near the end of a
+segment that reserve lies in a spare, so a new spare is synced together with the next batch.
 
-A file is open only while it is written or synced, so descriptors do not depend on the log's size.
-
-The file `opening` is the first segment of a starting process, and `spare-*` becomes the next one.
+A file is open only while it is written or synced, so the number of descriptors does not grow with
+the log. Spares are named `spare-*`. The segment that a starting process writes is named `opening`
+until it is durable.
 """
 
 from __future__ import annotations
@@ -42,8 +43,12 @@ ZEROS = bytes(1 << 18)
 
 
 class WalConfig(Record):
-    """Sizes in bytes. Segments grow to `segment_bytes`. `spare_segments` are kept ready, filled in
-    steps of `step_bytes`."""
+    """Settings of the write-ahead log, with sizes in bytes.
+
+    New segments get larger up to `segment_bytes`. `spare_segments` files are kept ready to become
+    the next segments, and are filled with zeros in steps of `step_bytes`. `cache_bytes` of the
+    newest entries stay in memory.
+    """
 
     segment_bytes: int = 64 << 20
     spare_segments: int = 1
@@ -62,14 +67,17 @@ class DiskFull(EngineError, OSError):
 
 
 def full_disk_error(error: OSError, what: str) -> OSError:
-    """Return DiskFull, which says that there is no space `what`, if that is the reason of an error;
-    otherwise the error itself."""
+    """Convert an error that means a full disk to DiskFull; return any other error unchanged. `what`
+    completes the message "no space …", as in "for the snapshot"."""
     return DiskFull(f"no space {what}: free some") if is_disk_full(error) else error
 
 
 class Segment:
-    """A segment; `header` is None if neither copy of it verifies. `file` is open from the first
-    write until the last one is durable."""
+    """One file of the write-ahead log.
+
+    `header` is None if neither copy of the header verifies. `file` is open from the first write
+    until the last write is durable.
+    """
 
     __slots__ = ("_directory", "file", "header", "limit", "number", "seed", "size")
     file: File
@@ -80,7 +88,8 @@ class Segment:
         self._directory, self.number, self.header, self.size = directory, number, header, size
         self.seed = crc_seed(header.salt) if header is not None else 0
         self.limit = make_position(number, size - HEADER_BYTES)
-        """The last record must not reach beyond this position."""
+        """Log position beyond which no record of this segment may reach, because the second copy of
+        the header follows."""
 
     @property
     def name(self) -> str:
@@ -88,7 +97,7 @@ class Segment:
 
     @property
     def start(self) -> int:
-        """Return the position of its first record."""
+        """Return the log position of the segment's first record."""
         return first_record_position(self.number)
 
     def read(self, offset: int, size: int) -> bytes:
@@ -98,12 +107,13 @@ class Segment:
 
 
 def record_capacity(size: int) -> int:
-    """Return the bytes of records that a segment of this size takes."""
+    """Return how many bytes of records fit in a segment file of this size."""
     return max(0, size - 2 * HEADER_BYTES)
 
 
 def find_segments(directory: Directory) -> list[Segment]:
-    """Return all segments, by number. Raises RefusedError for one of another version, OSError."""
+    """Return all segments in the directory, in order of their numbers. Raises OSError, and
+    RefusedError for a segment of another format version."""
     segments: list[Segment] = []
     for name in directory.names():
         number = parse_segment_name(name)
@@ -119,16 +129,17 @@ def find_segments(directory: Directory) -> list[Segment]:
 
 
 SMALL_SEGMENT: int = 1 << 20
-"""Size of the segment that an open begins, and of an emergency segment."""
+"""Size of the segment that is created when the log is opened, and of a segment that is created in a
+hurry because no spare is ready."""
 FIRST_SPARE: int = 4 << 20
 SPARE_MIN: int = 2 << 20
 FREE_SPACE_SHARE = 16
-"""A spare above `SPARE_MIN` takes at most this fraction of the free space."""
+"""A spare segment larger than `SPARE_MIN` may take at most 1/16 of the disk's free space."""
 
 
 def opening_segment_size(size: int, segment_bytes: int, more: int) -> int:
-    """Return the size of the segment that an open begins, with `size` bytes of records and space
-    for more."""
+    """Return the file size for the segment that is created when the log is opened. It must hold
+    `size` bytes of initial records, and should have room for at least `more`."""
     size_with_room = size + 2 * HEADER_BYTES + min(segment_bytes, SMALL_SEGMENT)
     if record_capacity(segment_bytes) < size + more:
         return size_with_room
@@ -136,8 +147,8 @@ def opening_segment_size(size: int, segment_bytes: int, more: int) -> int:
 
 
 def rewrite(file: File, begin: int, end: int) -> None:
-    """Write the bytes from `begin` to `end` again, zeros after them, and the second header. This
-    needs no disk space. Raises OSError."""
+    """Rewrite a segment in place, which needs no disk space: write the bytes from `begin` to `end`
+    again, erase what follows them, and write the second header again. Raises OSError."""
     last = file.size() - HEADER_BYTES
     for offset in range(begin, end, len(ZEROS)):
         file.write(offset, [file.read(offset, min(len(ZEROS), end - offset))])
@@ -168,24 +179,29 @@ def create_filled_file(directory: Directory, name: str, size: int) -> File:
 
 
 class SegmentPool:
-    """Preallocated files, of zeros or obsolete records, that are used as the next segments."""
+    """Pool of spares: preallocated files, full of zeros or obsolete records, that become the next
+    segments of the log."""
 
     def __init__(self, directory: Directory, settings: WalConfig) -> None:
-        """Take all existing spare files as ready, until `sort_out`. Raises OSError."""
+        """Put all spare files in the directory into the pool; `sort_out` later removes the
+        unsuitable ones. Raises OSError."""
         self.directory, self._size_max = directory, settings.segment_bytes
         self.size = min(FIRST_SPARE, self._size_max)
-        """Size of the next spare."""
+        """Size in bytes of the next spare file to create."""
         self.target, self.step = settings.spare_segments, settings.step_bytes
         self.recycled_bytes = 0
-        """Size of the obsolete segments that are kept beyond the target."""
+        """Total size up to which obsolete segments are kept as spares, even if the pool already has
+        its `target` number."""
         self.disk_sharers = 1
         """Number of logs that share the free space of the disk."""
         self.ready: list[tuple[str, int]] = []
-        """(name, size), in order of use."""
+        """(name, size) of the spare files that are ready, in the order in which they will be
+        used."""
         self.unsynced: set[str] = set()
         """Names of the spares that became ready since the last call of `open_unsynced`."""
         self._syncing: dict[str, tuple[int, File]] = {}
-        """(mark of the sync, file) of the spares that a sync in progress covers, by name."""
+        """The open spare files that a sync in progress covers: name -> (log position that this sync
+        makes durable, file)."""
         self._filling: tuple[str, File, int] | None = None
         self._next = 0
         for name in directory.names():
@@ -194,24 +210,28 @@ class SegmentPool:
                 self._next = max(self._next, int(name.removeprefix(SPARE)) + 1)
 
     def _add_leftover(self, name: str) -> None:
-        """Take a spare of an earlier process as ready.
+        """Add a spare file that an earlier process left to the pool, after erasing its headers.
 
-        After a power loss it may have the header of a segment whose number is used again. That
-        header would become valid with the name, and end the log before it at an old position.
+        After a power loss it may have the header of a segment whose number is used again. If the
+        file were renamed to that number, the header would become valid, and would cut the log off
+        at an old position.
         """
         with closing(self.directory.open(name)) as file:
             erase_headers(file)
             self.ready.append((name, file.size()))
 
     def take_back(self, segment: Segment) -> None:
-        """Make a segment behind the end of the recovered log a spare again. Raises OSError."""
+        """Turn a segment that lies after the end of the recovered log back into a spare file.
+        Raises OSError."""
         name = self._new_name()
         self.directory.rename(segment.name, name)
         self._add_leftover(name)
 
     def sort_out(self) -> None:
-        """Keep only the spares that a new log would create. Not for a full disk, where they may
-        hold the last space for votes. Raises OSError."""
+        """Remove the spare files of an earlier process that a new log would not have created.
+
+        Do not call it on a full disk, where they may hold the last space for votes. Raises OSError.
+        """
         found, self.ready = self.ready, []
         for spare in found:
             self._adopt(*spare)
@@ -226,20 +246,22 @@ class SegmentPool:
 
     @property
     def _accepts_more(self) -> bool:
-        """Return whether a segment can be recycled: one more than the target is kept, or up to
-        `recycled_bytes`, which saves writing zeros."""
+        """Return whether the pool takes another obsolete segment. Recycling saves writing zeros, so
+        the pool keeps one more spare than its `target`, or spares of up to `recycled_bytes` in
+        total."""
         size = len(self.ready) * self.size
         is_wanted = size < self.recycled_bytes and self._may_take(size)
         return self.target > 0 and (self.target >= len(self.ready) or is_wanted)
 
     @property
     def missing(self) -> int:
-        """Return the number of spares to create. Smaller emergency ones do not count as spares."""
+        """Return how many spare files must still be created. Files smaller than the current `size`,
+        which were created in a hurry, do not count."""
         return self.target - sum(size >= self.size for _, size in self.ready)
 
     def free_bytes(self, head: int) -> int:
-        """Return the bytes of records that the ready ones take, if each begins with `head`
-        bytes."""
+        """Return how many bytes of records fit in the ready spare files, if each must begin with
+        `head` bytes of initial records."""
         return sum([max(0, record_capacity(size) - head) for _, size in self.ready])
 
     def _new_name(self) -> str:
@@ -247,7 +269,8 @@ class SegmentPool:
         return f"{SPARE}{self._next - 1:08d}"
 
     def create_ready(self, size: int) -> None:
-        """Create a spare at once. Raises DiskFull, OSError."""
+        """Create and fill a spare file in one step, while the caller waits. Raises DiskFull,
+        OSError."""
         name = self._new_name()
         try:
             create_filled_file(self.directory, name, size).close()
@@ -257,7 +280,8 @@ class SegmentPool:
         self.unsynced.add(name)
 
     def open_unsynced(self, mark: int) -> list[File]:
-        """Return the files of the new spares, for the sync with this mark. Raises OSError."""
+        """Open and return the new spare files, so that the next sync covers them. `mark` is the log
+        position that this sync makes durable. Raises OSError."""
         names = [name for name, _ in self.ready if name in self.unsynced]
         self.unsynced.clear()
         for name in names:
@@ -266,20 +290,26 @@ class SegmentPool:
 
     @property
     def is_syncing(self) -> bool:
-        """Return whether a file of `open_unsynced` is still open."""
+        """Return whether a spare file that `open_unsynced` returned is still open, waiting for its
+        sync."""
         return bool(self._syncing)
 
     def close_synced(self, durable: int) -> None:
-        """Close the spares whose sync has a mark up to `durable`."""
+        """Close the spare files whose sync has finished, given that the log is durable up to the
+        position `durable`."""
         for name, (mark, file) in list(self._syncing.items()):
             if mark <= durable:
                 del self._syncing[name]
                 file.close()
 
     def ensure_space(self, head: int, size: int, rest: int, reserve: int) -> None:
-        """Create the segments that are missing for records of `size` bytes and for a reserve. The
-        active segment has `rest` bytes left, less than 0 if the records do not fit. Segments begin
-        with `head` bytes. Raises DiskFull, OSError."""
+        """Create spare files as needed, so that `size` bytes of records fit and `reserve` bytes
+        remain.
+
+        `rest` is the space left in the active segment after these records; it is negative if they
+        do not fit. Each new segment begins with `head` bytes of initial records. Raises DiskFull,
+        OSError.
+        """
         size_min, needed = min(self.size, SMALL_SEGMENT), 2 * HEADER_BYTES + head + size
         if reserve and rest < reserve:
             free = self.free_bytes(head) + (rest if rest >= 0 else -size)
@@ -307,12 +337,12 @@ class SegmentPool:
         return size <= SPARE_MIN or needed <= self.directory.free_bytes()
 
     def has_room_for(self, size: int) -> bool:
-        """Return whether `take` would find a spare."""
+        """Return whether a ready spare file can hold `size` bytes of records."""
         return any(record_capacity(total) >= size for _, total in self.ready)
 
     def next_fill(self) -> tuple[str, File, int] | None:
-        """Return the spare to fill in the next step: (name, file, bytes done). None on a full disk.
-        Raises OSError."""
+        """Return the spare file that is being filled with zeros, as (name, file, bytes filled), and
+        create one if there is none. Return None on a full disk. Raises OSError."""
         if self._filling is None:
             while not self._may_take(self.size):
                 self.size = max(self.size // 2, SPARE_MIN)
@@ -326,8 +356,11 @@ class SegmentPool:
         return self._filling
 
     def shrink(self, needed: int) -> None:
-        """Free the disk space of all spares but one that holds `needed` bytes of records, or, if
-        none are needed, a small one, which is needed to open a log. Raises OSError."""
+        """Remove spare files to free disk space, but keep room for `needed` bytes of records.
+
+        If `needed` is 0, all are replaced by one small spare, which lets the log be opened on a
+        full disk. Raises OSError.
+        """
         kept = [spare for spare in self.ready if 0 < needed <= record_capacity(spare[1])][:1]
         if needed and not kept:
             kept = self.ready  # only together do they hold that much
@@ -345,8 +378,8 @@ class SegmentPool:
                 pass  # another program has used the space
 
     def fill_step(self, name: str, file: File, done: int) -> int:
-        """Fill and sync the next step of a spare. Return the bytes done so far, 0 if there is no
-        space. Raises OSError."""
+        """Write and sync the next `step` bytes of zeros in a spare file. Return the number of bytes
+        filled so far, or 0 if the disk is full. Raises OSError."""
         end = min(done + self.step, self.size)
         try:
             write_zeros(file, done, end)
@@ -358,7 +391,8 @@ class SegmentPool:
         return end
 
     def record_step(self, name: str, file: File, done: int) -> None:
-        """Record that a step is done."""
+        """Record that a spare file is filled with zeros up to `done`. If that completes it, mark it
+        as ready."""
         if done < self.size:
             self._filling = (name, file, done)
         else:
@@ -367,7 +401,8 @@ class SegmentPool:
             self.unsynced.add(name)
 
     def recycle(self, segment: Segment) -> bool:
-        """Take a segment that is no longer needed, if it is useful as a spare. Raises OSError."""
+        """Turn an obsolete segment into a spare file if the pool can use it, and return whether it
+        did. Raises OSError."""
         if segment.size != self.size or not self._accepts_more:
             return False
         name = self._new_name()

@@ -1,4 +1,5 @@
-"""Content of a snapshot's file (`engine.storage.snapshots`), produced without any disk space."""
+"""Encoder that produces a snapshot file (see `engine.storage.snapshots`) as a stream of bytes,
+without using the disk."""
 
 from __future__ import annotations
 
@@ -9,7 +10,8 @@ from engine.storage.snapshots import CHUNK, DIGEST_BYTES, TRAILER
 
 
 def encode_file(header: bytes, config: bytes, chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the bytes of the file in parts, one for each chunk. `header` is from `pack_header`."""
+    """Yield the bytes of a snapshot file: the header with the configuration, each chunk, and the
+    trailer. `header` comes from `snapshots.pack_header`."""
     digest, length = new_digest(), TRAILER.size
     for part in _parts(header, config, chunks):
         digest.update(part)

@@ -47,16 +47,18 @@ TRAILER = struct.Struct("<IIQ32s")
 DIGEST_BYTES = 32
 CHUNK_BYTES_MAX = 1 << 30
 SYNC_BYTES = 1 << 20
-"""Bytes written between syncs: a burst would delay the syncs of the log."""
+"""Number of bytes after which a snapshot that is being written is synced. One large sync at the end
+would delay the syncs of the log."""
 TAKING, RECEIVING = ".taking", ".receiving"
 
 T = TypeVar("T")
 
 
 class Snapshot(Record):
-    """A snapshot that covers all entries up to `last`, which has this `term`.
+    """Description of a snapshot file that covers all log entries up to the index `last`.
 
-    `config` is the one at that index, and `size` the bytes of the file `name`.
+    `term` is the term of that entry, and `config` the membership configuration at that index.
+    `size` is the length of the file `name` in bytes.
     """
 
     last: int
@@ -117,8 +119,10 @@ class SnapshotStore:
             yield from read_file_chunks(file, snapshot, check_digest=check_digest)
 
     def load(self, snapshot: Snapshot, decode: Callable[[Iterator[bytes]], T]) -> T:
-        """Return what `decode` makes of the chunks of a snapshot, which is read once. Raises
-        DamagedData, also for damage behind the last chunk that `decode` has read; OSError."""
+        """Read a snapshot once, pass an iterator of its chunks to `decode`, and return the result.
+
+        Raises DamagedData, even if the damage is in chunks that `decode` did not read, and OSError.
+        """
         chunks = self.read_chunks(snapshot, check_digest=False)
         state = decode(chunk for chunk in chunks)  # `decode` cannot close `chunks`
         for _ in chunks:
@@ -127,8 +131,8 @@ class SnapshotStore:
         return state
 
     def read(self, snapshot: Snapshot, offset: int, size: int) -> bytes:
-        """Read bytes of the file, to be sent; fewer only at its end, none if it was removed. Raises
-        OSError."""
+        """Read raw bytes of a snapshot file, for sending to another replica. The result is short at
+        the end of the file, and empty if the file was removed. Raises OSError."""
         try:
             with closing(self.directory.open(snapshot.name)) as file:
                 return file.read(offset, size)
@@ -148,8 +152,8 @@ class SnapshotStore:
         return SnapshotReceiver(self, Snapshot(last, term, b"", size, name))
 
     def remove_leftovers(self, last: int) -> None:
-        """Remove the unfinished snapshots of an earlier process, except one that may still be
-        received: one that ends after entry `last`. Raises OSError."""
+        """Remove the unfinished snapshots that an earlier process left. A partly received snapshot
+        that ends after entry `last` is kept, since its transfer may resume. Raises OSError."""
         self._remove_partial(TAKING)
         self.remove_received_up_to(last)
 
@@ -161,9 +165,9 @@ class SnapshotStore:
                 self.directory.remove(name)
 
     def keep_newest(self, count: int = 2) -> None:
-        """Remove snapshots older than the newest `count` that verify. Raises OSError.
+        """Keep the newest `count` intact snapshots, and remove all older ones. Raises OSError.
 
-        A damaged one that is newer stays, in case the check itself was wrong.
+        A damaged snapshot that is newer than these stays, in case the check itself was wrong.
         """
         valid, old = 0, []
         for snapshot in self.find():

@@ -82,11 +82,13 @@ _TRAILER = struct.Struct("<QII8s")
 _MAGIC = b"ENRUNEND"
 
 SegmentRange = tuple[int, int, int]
-"""(file descriptor, offset, length), as kernels take it."""
+"""Location of a sorted segment in a run file, in the form that the compiled merge takes: (file
+descriptor, offset, length)."""
 
 
 class Section(Record):
-    """Output of one in-memory table."""
+    """Part of a run file that one in-memory table of map output was written to. It has a sorted
+    segment for each partition."""
 
     task: int
     segments: tuple[tuple[int, int, int], ...]
@@ -94,12 +96,13 @@ class Section(Record):
 
 
 class RunInfo(Record):
-    """A finished run."""
+    """Description of a finished run file (sorted map output), as its writer reports it."""
 
     path: str
     size: int
     digest: int
-    """CRC32C of its index, which covers every byte of the rest."""
+    """CRC32C of the file's index. The index lists the position and length of every segment in the
+    file."""
     records: int
     sections: int
 
@@ -108,8 +111,8 @@ class RunInfo(Record):
 
 
 class RunWriter:
-    """A run file that is being written: kernels write its sections, this class adds index and
-    trailer."""
+    """Writer of a run file (sorted map output). Compiled code writes the sections through `fd`;
+    this class adds the index and the trailer."""
 
     def __init__(self, path: str, kind: int, job: int, partitions: int) -> None:
         """Create the file. Raises FileExistsError and other OSErrors."""
@@ -121,8 +124,8 @@ class RunWriter:
         self.fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
 
     def add_section(self, task: int, segments: Iterable[tuple[int, int, int]]) -> None:
-        """Add a section that a kernel wrote from `position` on: (offset, length, records) of each
-        partition."""
+        """Register a section that compiled code has just written at `position`. `segments` has
+        (offset, length, records) for each partition."""
         section = Section(task, tuple(segments))
         assert len(section.segments) == self.partitions, (len(section.segments), self.partitions)
         for offset, length, _records in section.segments:
@@ -136,7 +139,8 @@ class RunWriter:
         return tuple(map(sum, zip(*rows, strict=True)))
 
     def close(self) -> RunInfo:
-        """Write index and trailer. Not synced: a lost run is written again. Raises OSError."""
+        """Write the index and the trailer, and close the file. It is not synced, because a lost run
+        can be produced again. Raises OSError."""
         sections = [[section.task, section.segments] for section in self._sections]
         index = msgpack.packb([VERSION, self.kind, self.job, self.partitions, sections])
         digest = crc32c(index)
@@ -157,7 +161,8 @@ class RunWriter:
 
 
 class RunReader(OpenFile):
-    """An open run with a verified index; kernels verify its blocks when they read them."""
+    """An open run file (sorted map output) whose index has been verified. Its blocks are verified
+    by the compiled code that reads them."""
 
     def __init__(self, path: str, fd: int, kind: int, sections: tuple[Section, ...]) -> None:
         super().__init__(fd)
@@ -216,7 +221,8 @@ def _read(path: str, fd: int, offset: int, size: int) -> bytes:
 def _parse_index(
     path: str, index: bytes, start: int, job: int, partitions: int
 ) -> tuple[int, tuple[Section, ...]]:
-    """Return (kind, sections): every byte before `start` belongs to exactly one segment."""
+    """Decode the index of a run file, and return (kind, sections). Raises DamagedData unless every
+    byte before `start` belongs to exactly one segment."""
     try:
         version, kind, its_job, its_partitions, listed = msgpack.unpackb(
             index, use_list=False, max_str_len=0, max_bin_len=0, max_map_len=0, max_ext_len=0

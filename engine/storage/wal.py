@@ -1,16 +1,17 @@
-"""Write-ahead log in segments, shared by all Raft groups of a process.
+"""Write-ahead log in segment files, shared by all Raft groups of a process.
 
-`engine.storage.log_format` documents the format, `engine.storage.recovery` the treatment of damage.
-One thread, the event loop, appends, reads and calls `mark_synced`; `sync` and `maintain` may each
-run in another thread meanwhile. Nothing counts as durable before `mark_synced`.
+`engine.storage.log_format` documents the format, and `engine.storage.recovery` the treatment of
+damage. One thread, the event loop, appends, reads and calls `mark_synced`. `sync` and `maintain`
+may each run in another thread meanwhile. Nothing counts as durable before `mark_synced`.
 
-Every open begins a new segment, which replaces those of earlier starts: see
-`engine.storage.log_opening`. On a full disk the last segment is continued instead, after the bytes
-that were not known to be durable were written again in their place.
+Each time the log is opened it starts a new segment, which may replace those of earlier starts: see
+`engine.storage.log_opening`. On a full disk it continues the last segment instead, after rewriting
+in place the bytes that were not known to be durable.
 
-Invariants, which `check` asserts with those of each `GroupIndex`:
+Invariants, which `check` asserts together with those of each `GroupIndex`:
 
-* No record claims more to be durable than is, and no more is durable than was appended.
+* No record's watermark is beyond the durable position, and the durable position is not beyond the
+  end of the log.
 * Every known entry lies in a segment that still exists.
 * Only the active segment and those with writes that are not durable yet are open.
 """
@@ -93,11 +94,13 @@ class WriteAheadLog:
         self._end = end
         self._durable = end
         self._written_watermark = 0
-        """Watermark of the last record."""
+        """The watermark in the last record written: the position up to which that record declares
+        the log durable."""
         self._last_groups: tuple[int, ...] = ()
         """Groups that the last batch wrote to."""
         self._state_groups: tuple[int, ...] = ()
-        """Groups of the last batch and of the one before; it ends with their hard states."""
+        """The groups that the last two batches wrote to. The last batch ends with the hard state of
+        each of them."""
         self._reserve = min(RESERVE_MAX, settings.segment_bytes // 4)
         self._reserved_bytes = 0
         """Size that the last call of `reserve` granted; the next append uses it."""
@@ -108,11 +111,12 @@ class WriteAheadLog:
         self._names_changed = False
         self._failed: OSError | None = None
         self.preallocate = True
-        """True if spare segments are prepared: not while other files, such as a snapshot, need the
-        space."""
+        """Whether `maintain` prepares spare segment files. It is turned off while other files, such
+        as a snapshot, need the disk space."""
         self._active: Segment
         self._unwritten_head: list[bytes | bytearray | memoryview] = []
-        """Beginning of the active segment, to be written with the next batch."""
+        """Header and initial records of a new active segment, which will be written together with
+        the next batch."""
         self._deferred_write: tuple[File, int, list[bytes | bytearray | memoryview]] | None = None
 
     @classmethod
@@ -162,13 +166,15 @@ class WriteAheadLog:
         self.recovered = {group.number: group.to_recovered_log() for group in groups}
 
     def _opening_bytes(self, position: int) -> int:
-        """Return the size of the first records of a segment that continues the log here."""
+        """Return the size of the initial records of a new segment that continues the log from
+        `position`, including the entries that it must copy."""
         entries = sum([group.bytes_from(position) for group in self._groups.values()])
         return entries + self._head_bytes() + STATE_BYTES * len(self._groups)
 
     def _continue_last_segment(self, recovery: Recovery) -> None:
-        """Continue after the last live record, which needs no disk space. A torn batch after it is
-        erased first, so that none of its records can ever become live."""
+        """Reopen the log by appending to its last segment, which needs no disk space. A torn batch
+        after the last valid record is erased first, so that none of its records can ever become
+        valid."""
         first, last = segment_of(self._durable), segment_of(recovery.end)
         for number, segment in sorted(self._segments.items()):
             if number > last:  # oldest first: a later one keeps the earlier ones dead
@@ -194,8 +200,8 @@ class WriteAheadLog:
     def _write_opening_segment(
         self, number: int, file: File, total: int, position: int, chain: int
     ) -> None:
-        """Make the file `OPENING` of `total` bytes the active segment, which continues the log at
-        this position; it is durable on return."""
+        """Turn the preallocated file `OPENING`, of `total` bytes, into the active segment, which
+        continues the log from `position`. It is durable on return."""
         header = SegmentHeader(number, self._salts(), position, chain)
         segment = Segment(self._directory, number, header, total)
         self._activate(segment, file)
@@ -209,7 +215,8 @@ class WriteAheadLog:
             group.pin(0)
 
     def _activate(self, segment: Segment, file: File) -> None:
-        """Continue the log in a segment, whose file is open."""
+        """Make `segment` the active one, to which new records are appended through the open
+        `file`."""
         segment.file = file
         self._segments[segment.number] = self._active = segment
         self._open.append(segment)
@@ -220,11 +227,11 @@ class WriteAheadLog:
     # --- appending -------------------------------------------------------------------------------
 
     def append(self, writes: Sequence[LogWrite], deferred: bool = False) -> int:
-        """Write one batch and return its mark; it is durable once `mark_synced` was called with
-        that mark. `deferred`: it is written to the file by `flush`, or by the next operation on the
-        log.
+        """Append one batch of writes, and return its *mark*, the log position of its end.
 
-        Raises DiskFull without any effect; OSError.
+        The batch counts as durable once `mark_synced` was called with that mark. With `deferred`,
+        it is written to the file only by `flush` or by the next operation on the log. Raises
+        DiskFull, in which case nothing has changed, and OSError.
         """
         with self._lock:
             if len(writes) != 1 or not self._continue_group(writes[0]):
@@ -234,8 +241,11 @@ class WriteAheadLog:
         return self._end
 
     def _continue_group(self, write: LogWrite) -> bool:
-        """Append as `_append_batch` does, in the most common case: entries of the only group that
-        the last batches wrote to, with space in the active segment. Return False in any other."""
+        """Try the fast path of `_append_batch`, and return whether it applied.
+
+        It handles the most common write: entries for the only group that the last batches wrote to,
+        when they fit in the active segment.
+        """
         if type(write) is not Append or self._deferred_write or self._failed:
             return False
         number, first, entries = write
@@ -271,17 +281,18 @@ class WriteAheadLog:
         return tuple(dict.fromkeys(groups + self._last_groups))
 
     def flush(self) -> None:
-        """Write the deferred batch to the file. Raises OSError."""
+        """Write a batch that was appended with `deferred` to its file, without a sync. Raises
+        OSError."""
         if self._deferred_write is not None:
             file, offset, buffers = self._deferred_write
             file.write(offset, buffers)
             self._deferred_write = None
 
     def reset_group(self, number: int, missing_until: LogEnd) -> None:
-        """Reset the log of a group to an empty one, because a snapshot that it needs is lost.
+        """Empty the log of a group, because a snapshot that it needs is lost.
 
-        `missing_until` is the end that it is known to have had. The reset is durable with
-        the next sync. Raises OSError.
+        `missing_until` is the end that the group's log is known to have reached. The reset is
+        durable after the next sync. Raises OSError.
         """
         base = SnapshotMarker(number, 0, 0, b"")
         group = self._groups[number]
@@ -313,7 +324,8 @@ class WriteAheadLog:
     def _add_batch(
         self, batch: RecordBatch, groups: tuple[int, ...], state_groups: tuple[int, ...]
     ) -> None:
-        """Add a batch created by `_new_batch`, with writes of these groups."""
+        """Append a batch from `_new_batch` to the active segment. `groups` are the groups that it
+        writes to, and `state_groups` those whose hard states end it."""
         self._add_records(batch)
         self._last_groups, self._state_groups = groups, state_groups
         for number in groups:
@@ -343,7 +355,7 @@ class WriteAheadLog:
 
     @property
     def disk_sharers(self) -> int:
-        """Number of logs, with this one, that share the free space of the disk."""
+        """Number of logs, including this one, that share the free space of the disk."""
         return self._pool.disk_sharers
 
     @disk_sharers.setter
@@ -358,10 +370,11 @@ class WriteAheadLog:
         return sum([group.head_bytes() for group in self._groups.values()])
 
     def _new_batch(self, size: int, plain: bool) -> RecordBatch:
-        """Return an empty batch of `size` bytes at the end of the log, in a new segment if
-        necessary. Raises DiskFull.
+        """Return an empty batch for `size` bytes of records at the end of the log, starting a new
+        segment if necessary. Raises DiskFull.
 
-        Appends of entries, `plain`, leave the reserve alone.
+        `plain` marks a batch of ordinary commands, which may not use the space that is reserved for
+        votes.
         """
         if self._failed is not None:
             raise self._failed
@@ -373,8 +386,8 @@ class WriteAheadLog:
         return RecordBatch(size, active.seed, self._end, self._chain, self._durable)
 
     def reserve(self, size: int) -> bool:
-        """Return whether there is space for `size` bytes in the next append, and keep it until
-        then; a spare segment is created if necessary. Raises OSError."""
+        """Reserve `size` bytes for the next append, creating a spare segment if necessary. Return
+        False if the disk is too full. Raises OSError."""
         rest = self._active.limit - self._end - size
         with self._lock:
             self._reserved_bytes = 0
@@ -387,8 +400,8 @@ class WriteAheadLog:
         return True
 
     def _provide_segment(self, size: int, plain: bool, rest: int) -> None:
-        """Make sure that there is a segment after the active one, which is full. Raises
-        DiskFull."""
+        """Make room when the active segment is nearly full: create a spare file if needed, and
+        switch to it if the next `size` bytes do not fit. Raises DiskFull."""
         self._pool.ensure_space(self._head_bytes(), size, rest, self._reserve if plain else 0)
         if rest < 0:
             spare = self._pool.take(self._head_bytes() + size)
@@ -396,10 +409,11 @@ class WriteAheadLog:
             self._rotate(*spare, self._head_bytes())
 
     def _rotate(self, name: str, file: File, size: int, head: int) -> None:
-        """Make a spare the active segment; its beginning is written together with its first batch.
+        """Make a spare file the active segment. Its initial records are written together with its
+        first batch.
 
-        Its header is written twice, and needs no sync: a segment without any valid header is
-        ignored.
+        The two copies of its header need no sync of their own, because recovery ignores a segment
+        without a valid header.
         """
         number = self._active.number + 1
         header = SegmentHeader(number, self._salts(), self._end, self._chain)
@@ -418,10 +432,11 @@ class WriteAheadLog:
     # --- durability ------------------------------------------------------------------------------
 
     def begin_sync(self) -> tuple[int, list[File], bool]:
-        """Return the scope of the next sync: the mark, the files, and whether names have changed
-        as well.
+        """Return what the next sync must cover: (log position that it makes durable, files to sync,
+        whether the directory must be synced too).
 
-        The caller syncs all of that, the directory last, before it calls `mark_synced`.
+        The caller syncs the files, then the directory, and then passes the position to
+        `mark_synced`.
         """
         if self._failed is not None:
             raise self._failed
@@ -436,8 +451,8 @@ class WriteAheadLog:
             return self._end, files, names
 
     def sync(self) -> int:
-        """Sync everything appended before the call and return its mark. After an OSError the
-        process must end."""
+        """Sync everything appended before the call, and return the log position to pass to
+        `mark_synced`. After an OSError the process must end."""
         mark, files, names = self.begin_sync()
         self._sync_files(files, names=names)
         return mark
@@ -454,10 +469,11 @@ class WriteAheadLog:
             raise
 
     def mark_synced(self, mark: int, write_watermark: bool = True) -> None:
-        """Record that everything up to `mark` is durable, after a finished sync. Raises OSError.
+        """Record that a sync has made the log durable up to the position `mark`. Raises OSError.
 
-        If the caller is about to append, that batch can have the new watermark instead:
-        `write_watermark=False`.
+        By default this also writes a small record with the new durable position, the watermark. A
+        caller that is about to append can pass `write_watermark=False`, since its batch will carry
+        the watermark.
         """
         if mark > self._durable:
             if len(self._open) > 1:
@@ -483,9 +499,12 @@ class WriteAheadLog:
         return self._durable > self._written_watermark
 
     def write_watermark(self) -> None:
-        """Write a small record with the current watermark, without a sync, if no record has it yet.
-        If the process is killed now, damage to a durable batch can still be told from a torn one.
-        To be called before the batch is acknowledged. Raises OSError."""
+        """Write a small record that says how much of the log is durable, unless a record already
+        says so. It is not synced.
+
+        Call it before acknowledging a batch. If the process is then killed, recovery can still tell
+        damage to that batch from a torn write. Raises OSError.
+        """
         if self._durable <= self._written_watermark:
             return
         with self._lock:
@@ -505,11 +524,11 @@ class WriteAheadLog:
     # --- reading ---------------------------------------------------------------------------------
 
     def entries(self, group: int, first: int, last: int, limit: int) -> tuple[Entry, ...]:
-        """Return entries from `first` on: at least one, then while they fit `limit` bytes of
-        bodies.
+        """Return a group's entries from `first` to `last`, or fewer if their bodies would exceed
+        `limit` bytes. The first entry is returned even if it alone exceeds the limit.
 
-        It returns fewer than up to `last` only because of the limit. Raises DamagedData, OSError;
-        ValueError for entries that the log does not have.
+        Raises ValueError for entries that the log does not have, and DamagedData or OSError if
+        reading fails.
         """
         if first > last:
             return ()
@@ -531,11 +550,13 @@ class WriteAheadLog:
     # --- maintenance -----------------------------------------------------------------------------
 
     def recycle_up_to(self, size: int) -> None:
-        """Keep obsolete segments of this total size for the next entries, if space allows it."""
+        """Keep obsolete segments of up to `size` bytes in total for reuse, as long as the disk has
+        enough free space."""
         self._pool.recycled_bytes = size
 
     def needs_maintenance(self) -> bool:
-        """Return whether `maintain` has anything to do, or waits for something."""
+        """Return whether `maintain` should be called: spare files must be created or removed, or
+        the oldest segment is obsolete."""
         with self._lock:
             if self._pool.missing > 0 and self.preallocate:
                 return True
@@ -544,10 +565,10 @@ class WriteAheadLog:
         return self.awaits_removal()
 
     def maintain(self) -> bool:
-        """Do one small step of background work: fill spares, retire segments. Return whether there
-        is more.
+        """Do one small step of background work: fill a spare file, or remove or recycle an obsolete
+        segment. Return whether more work remains.
 
-        It does nothing on a full disk; the next call tries again. Raises OSError.
+        On a full disk it does nothing, and the next call tries again. Raises OSError.
         """
         if self._failed is not None:
             raise self._failed

@@ -30,7 +30,8 @@ from engine.runtime.system import IPC_PATH_MAX
 from engine.wire import token_auth
 
 SOCKET_NAME_MAX = 16
-"""Longest name of the further sockets in the directory of a private address."""
+"""Longest file name of a socket in a directory from `private_address`. The directory's path is
+chosen short enough to leave room for it."""
 
 _LOOPBACK = "tcp://127.0.0.1:"
 
@@ -48,20 +49,23 @@ def tcp_host(address: str) -> str:
 
 
 def host_name_in(address: str) -> str:
-    """Return the name that has to be resolved for an address; "" if there is none."""
+    """Return the host name in a TCP address, or "" if no lookup is needed: for an IP address,
+    `localhost` or an ipc address."""
     host = tcp_host(without_localhost(address))
     return "" if re.fullmatch(r"[0-9.]+|\[.*", host) else host
 
 
 def with_host(address: str, host: str) -> str:
-    """Return a TCP address with another host."""
+    """Return a TCP address with its host replaced by `host`."""
     return f"tcp://{host}:{address.rpartition(':')[2]}"
 
 
 def private_address(name: str = "s", *, record: str | None = None) -> str:
-    """Return the ipc address of `name` in a new directory of mode 0700, short enough to bind.
+    """Create a directory of mode 0700, and return the ipc address of a socket `name` in it. The
+    path is short enough to bind.
 
-    Its path is first written to the file `record`, so that it can be found after any kill.
+    If `record` is given, the directory's path is first written to that file, so that it can be
+    found even if this process is killed.
     """
     for root in (os.environ.get("TMPDIR"), os.environ.get("XDG_RUNTIME_DIR"), "/tmp"):
         if not (root and os.access(root, os.W_OK)):
@@ -83,10 +87,11 @@ def is_valid_socket_path(path: str) -> bool:
 
 
 def check_listen(address: str, token: str | None) -> None:
-    """Raise RefusedError or UsageError unless a server may listen at this address.
+    """Raise RefusedError or UsageError unless a server may listen at this address. Remove the
+    socket file of a server that has died there.
 
-    Two servers that check the same path at the same moment are kept apart by the caller's lock on
-    its directory, not here.
+    This does not protect against two servers that check the same path at the same moment; the
+    caller's lock on its directory does.
     """
     _check_address(address, token, allow_wildcard=True)
     if not address.startswith("ipc://"):
@@ -189,8 +194,8 @@ def _check_address(address: str, token: str | None, *, allow_wildcard: bool) -> 
 
 
 def _check_host(address: str, host: str, *, listens: bool) -> None:
-    """Raise UsageError for an invalid host. Names are resolved on every connect; keys make that
-    safe."""
+    """Raise UsageError if the host of a TCP address is invalid. Host names are allowed: they are
+    resolved on every connect, which is safe because keys authenticate the server."""
     import ipaddress
 
     try:

@@ -95,13 +95,17 @@ KINDS = {
     "engine.shards": ("184-198 203 206-207 220-223 225-226", "224 227-228"),
     "engine.replicated": ("76-79 229", ""),
 }
-"""Kinds of messages, by the package that defines them. A released kind keeps its meaning. A package
-may take free kinds from another, except those of the handshake (1-15)."""
+"""Registry of message kinds, the numbers that identify message classes on the wire, by the package
+that defines them.
+
+A kind that was released keeps its meaning. A package may take free kinds from another, except those
+of the handshake (1-15).
+"""
 TEST_KINDS = range(230, 256)
 
 _packer = msgpack.Packer(unicode_errors="surrogateescape")
-"""One packer for all threads: packing holds the GIL, or the packer's lock in free-threaded Python,
-and creating a packer takes twice as long as using it."""
+"""The msgpack packer that all threads share, because creating one takes twice as long as using it.
+Sharing is safe: packing holds the GIL, or the packer's own lock in free-threaded Python."""
 
 
 class DecodeError(ValueError):
@@ -109,7 +113,7 @@ class DecodeError(ValueError):
 
 
 def parse_kinds(text: str) -> list[int]:
-    """Return the kinds in a cell of `KINDS`."""
+    """Expand a list of message kinds as written in `KINDS`: "1-3 7" becomes [1, 2, 3, 7]."""
     spans = [span.partition("-") for span in text.split()]
     return [kind for first, _, last in spans for kind in range(int(first), int(last or first) + 1)]
 
@@ -159,7 +163,8 @@ def encode(value: object) -> tuple[int, bytes]:
 
 
 def decode(kind: int, body: bytes | memoryview) -> object:
-    """Return the decoded message; `DecodeError` for anything that is not exactly one."""
+    """Decode the body of a message of this kind. Raises `DecodeError` unless it is exactly one
+    valid message."""
     cls = class_by_kind.get(kind)
     if cls is None:
         raise DecodeError(f"there is no message of kind {kind}")

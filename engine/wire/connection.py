@@ -31,12 +31,13 @@ _TCP = ((zmq.CONNECT_TIMEOUT, CONNECT_MS), (zmq.HANDSHAKE_IVL, handshake.HANDSHA
 
 
 class Connection:
-    """One DEALER socket and our identity towards the listener at its other end.
+    """Client side of a connection to a `Listener`: one DEALER socket, and the state of the
+    handshake.
 
-    `node` -1 requests a number from the listener. `cluster` 0 accepts any cluster. `token` is the
-    path of a token file or of keys (`engine.wire.keyring`), for TCP. `context` None creates a new
-    one. `listed_keys`: see `CurveClient`. Raises RefusedError or UsageError for a remote address
-    without keys.
+    With `node` -1 the listener assigns a node number. `cluster` 0 accepts any cluster. `token` is
+    the path of a token file or of keys (`engine.wire.keyring`), for TCP. With `context` None a new
+    ZeroMQ context is created. `listed_keys` is passed on to `CurveClient`. Raises RefusedError or
+    UsageError for a remote address without keys.
     """
 
     immediate = True
@@ -96,7 +97,7 @@ class Connection:
 
     @property
     def frames(self) -> FrameSocket:
-        """Return the source where messages arrive."""
+        """Return the socket on which messages arrive, without its monitor of connection events."""
         return self._frames
 
     def close(self, linger_ms: int = 0) -> None:
@@ -129,7 +130,8 @@ class Connection:
                 raise
 
     def _receive_nowait(self) -> object:
-        """Return the next message for the user that has arrived, else None."""
+        """Return the next application message that has arrived, or None. Handshake messages before
+        it are handled on the way."""
         while True:
             _, frames = self._frames.receive(1, 1)
             if not frames:
@@ -172,8 +174,8 @@ class Connection:
                 self._on_welcome(cluster, number, value)
 
     def _on_refused(self, error: EngineError, *, link_unknown: bool = False) -> None:
-        """Handle that the listener refused us, uses another protocol, or no longer knows our
-        link."""
+        """React to a failed connection: the listener refused this client, speaks another protocol,
+        or has forgotten its link. By default the error is raised."""
         raise error
 
     def _answer_challenge(self, challenge: handshake.Challenge) -> None:

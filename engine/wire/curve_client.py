@@ -1,8 +1,8 @@
-"""Client side of CURVE: authenticates with our key and finds the key of the server.
+"""Client side of CURVE encryption: authenticates with the client's key, and finds the server's key.
 
-CURVE needs the public key of the server before it connects. A client that knows several keys for an
-address tries them in turn, and stays with the one that authenticates. No other server can read even
-the hello.
+CURVE needs the server's public key before it connects. A client that knows several keys for an
+address tries them in turn, and keeps the one that works. A server without the matching secret key
+cannot read even the first message.
 """
 
 from __future__ import annotations
@@ -27,9 +27,11 @@ from engine.wire.keyring import (
 
 REVOCATION_CHECK: Nanos = SECOND // 4
 RETRY_DELAY: Nanos = SECOND // 4
-"""Delay after all server keys failed, and after a refusal."""
+"""Delay before connecting again after every known server key has failed, or after the server has
+refused the client."""
 ROUNDS_MAX = 2
-"""Attempts with all server keys before an error is reported: the server may just have restarted."""
+"""Number of times that every known server key is tried before an error is reported. One failure may
+only mean that the server was restarting."""
 
 
 @lru_cache(maxsize=16)
@@ -48,14 +50,18 @@ class CurveClient:
     def __init__(
         self, path: str, address: str, role: str, listed_keys: Callable[[], Iterable[str]] = tuple
     ) -> None:
-        """Load the keys at `path`. `listed_keys` returns lists of allowed keys that authenticated
-        servers have sent. Raises EngineError if the keys are invalid, or if no list has a server
-        for this address."""
+        """Load the keys at `path`. Raises EngineError if they are invalid, or if no key is known
+        for a server at `address`.
+
+        `listed_keys` returns further lists of allowed keys, as text, which authenticated servers
+        have sent to this client.
+        """
         check_curve_support()
         self.keyring = Keyring(path)
         self.address, self.role, self._listed_keys = address, role, listed_keys
         self.server: Allowed | None = None
-        """Entry of the server's key, once the server is authenticated."""
+        """The server's entry in the list of allowed keys, or None until the server is
+        authenticated."""
         self._candidate: Allowed = self._allowed_servers()[0]
         self._failures = 0
         self._next_check: Nanos = monotonic_ns() + REVOCATION_CHECK
@@ -63,8 +69,11 @@ class CurveClient:
         """Time of the next connection attempt, or None."""
 
     def _servers(self) -> list[Allowed]:
-        """Return the servers that may be at the address. A key that our own list has revoked, or
-        given another role, is not taken from other lists."""
+        """Return the keys that the server at this address may have.
+
+        They come from the local list of allowed keys, and from lists that servers have sent. A key
+        that the local list has revoked, or given another role, is not taken from those lists.
+        """
         allowed = self.keyring.allowed
         servers = {entry.key: entry for entry in allowed.servers_at(self.address, self.role)}
         listed = [entry for text in self._listed_keys() for entry in _parse_listed(text)]
@@ -138,13 +147,17 @@ class CurveClient:
         )
 
     def is_spoofed(self, value: object) -> bool:
-        """Return whether a message has the sender ID of another member than the server's."""
+        """Return whether a message claims to come from another member than the one that the
+        server's key belongs to."""
         member = self.server.member if self.server is not None else 0
         return bool(member) and getattr(value, "sender", member) != member
 
     def revocation_reason(self, now: Nanos) -> EngineError | None:
-        """Return why to disconnect: the key of the server is no longer allowed. Another connection
-        may follow. Checks the list at intervals."""
+        """Return an error if the server's key is no longer allowed, else None. The caller must then
+        disconnect; a connection with another key may be scheduled.
+
+        The list of allowed keys is checked at most once in `REVOCATION_CHECK`.
+        """
         if now < self._next_check:
             return None
         self._next_check = now + REVOCATION_CHECK

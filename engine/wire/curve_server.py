@@ -63,8 +63,12 @@ NO_SENDER = Sender("", -1)
 
 @contextmanager
 def _self_test_address() -> Iterator[str]:
-    """Provide a local address. On Linux it has no file, which a killed server would leave behind;
-    the socket requires a key there as anywhere, or else the server does not start."""
+    """Provide a temporary local address for the test that authentication works.
+
+    On Linux it is an abstract socket, so a killed server leaves no file behind. That is safe
+    because the socket demands a key there too; if it does not, the test fails and the server does
+    not start.
+    """
     if HAS_ABSTRACT_SOCKETS:
         yield f"ipc://@engine-{os.urandom(8).hex()}"
         return
@@ -76,7 +80,8 @@ def _self_test_address() -> Iterator[str]:
 
 
 class CurveServer:
-    """Authentication of one listener: accepts keys, binds links to keys, finds revoked links.
+    """Key authentication for one `Listener`: accepts or refuses each client's key, ties each link
+    (an authenticated client) to its key, and finds links whose keys were revoked.
 
     `counts` are the listener's counters; refusals are counted there by reason.
     """
@@ -101,8 +106,8 @@ class CurveServer:
         self._test_address = ""
         self._open_fds: set[int] = set()
         self._proven_fds: set[int] = set()
-        """Descriptors of connections that sent a message. `_closed_fds` are those of closed
-        ones."""
+        """Descriptors of the connections that have sent a message, which proves that they
+        authenticated."""
         self._closed_fds: list[int] = []
         self._accepted_keys: set[str] = set()
         self._failed = False
@@ -120,8 +125,9 @@ class CurveServer:
 
     @property
     def connection_use(self) -> tuple[int, int]:
-        """Return the number of connections, and how many may authenticate. The rest of the limit is
-        for connections that are still authenticating."""
+        """Return the number of open connections, and the number above which authentication is
+        refused. That is 7/8 of the connection limit, which leaves room for connections that are
+        still in their handshake."""
         return len(self._open_fds), self._connection_limit() * 7 // 8
 
     # --- socket setup ----------------------------------------------------------------------------
@@ -296,7 +302,8 @@ class CurveServer:
     # --- links -----------------------------------------------------------------------------------
 
     def check_role(self, role: str) -> tuple[str, str]:
-        """Return (name, reason for rejection or "") for a hello of the current sender as `role`."""
+        """Check whether the sender of the current message may connect as `role`. Return the name of
+        its key, and the reason for refusal or ""."""
         key = self.sender.key
         why = self.rejection_reason(key)
         entry = self.keyring.allowed.find(key)
@@ -312,19 +319,21 @@ class CurveServer:
         return REVOKED if entry is None else entry.role
 
     def bind_link(self, number: int) -> None:
-        """Bind a link to the key of the current sender, and to its role."""
+        """Record that the link with this number belongs to the key that sent the current message,
+        and remember that key's role."""
         self._links[number] = self.sender.key, self.sender_role, self.sender.fd
 
     def is_reader(self, number: int) -> bool:
-        """Return whether a link may only read. It is dropped when the role of its key changes."""
+        """Return whether a link was opened with a read-only key. The answer cannot go stale,
+        because a link is dropped when the role of its key changes."""
         return number in self._links and self._links[number][1] == READER
 
     def release_link(self, number: int) -> None:
         self._links.pop(number, None)
 
     def owns_link(self, number: int) -> bool:
-        """Return whether the link belongs to the key of the current sender; update its
-        connection."""
+        """Return whether this link belongs to the key that sent the current message. If so, record
+        the connection on which the message came as the link's connection."""
         key, role, _ = self._links.get(number, ("", "", -1))
         if key != self.sender.key:
             return False
@@ -332,8 +341,8 @@ class CurveServer:
         return True
 
     def is_spoofed(self, value: object) -> bool:
-        """Return whether a message has the sender ID of another member than the current
-        sender's."""
+        """Return whether a message claims to come from another member than the one that its
+        sender's key belongs to."""
         entry = self.keyring.allowed.find(self.sender.key)
         member = entry.member if entry is not None else 0
         return bool(member) and getattr(value, "sender", member) != member
@@ -346,8 +355,11 @@ class CurveServer:
         return monotonic() >= self._next_check
 
     def revoked_links(self, down: Container[int]) -> list[int]:
-        """Return links whose keys have lost their role, and close the connections of such keys.
-        `down` are the links without a connection."""
+        """Reload the list of allowed keys. Return the numbers of the links whose keys were removed
+        or given another role, and close their connections.
+
+        `down` has the numbers of the links that currently have no connection.
+        """
         self._next_check = monotonic() + REVOCATION_CHECK_SECONDS
         allowed = self.keyring.allowed
         allowed.reload_if_changed()
@@ -369,8 +381,11 @@ class CurveServer:
         return revoked
 
     def close_connection(self, fd: int) -> None:
-        """Close a connection by its descriptor. If the descriptor was reused meanwhile, the port is
-        checked first; at worst an unrelated peer has to reconnect."""
+        """Shut down one of ZeroMQ's connections, given its descriptor.
+
+        The descriptor may have been reused meanwhile, so it is shut down only if it belongs to this
+        listener's port. At worst an unrelated client has to reconnect.
+        """
         import socket
 
         try:

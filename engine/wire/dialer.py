@@ -25,15 +25,15 @@ REVOCATION_CHECK_MS = 250
 
 
 class Dialer(Connection, Closeable):
-    """Blocking client for a process with one connection, one message at a time.
+    """Blocking client for a process that has one connection and handles one message at a time.
 
-    `watched_fds` are descriptors that become readable (the end of a pipe) when the server's process
-    has ended. The other arguments are those of `Connection`.
+    `watched_fds` are descriptors, such as the read end of a pipe, that become readable when the
+    server's process has ended. The other arguments are those of `Connection`.
     """
 
     immediate = False
-    """ZeroMQ keeps received messages when the connection ends, so that `receive` returns the last
-    ones of a server."""
+    """ZMQ_IMMEDIATE is off, so that ZeroMQ keeps received messages when the connection ends, and
+    `receive` can still return a server's last messages."""
 
     def __init__(
         self,

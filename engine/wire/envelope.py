@@ -71,8 +71,8 @@ def pack(kind: int, cluster: int, link: int, body: bytes) -> bytes:
 
 
 def unpack(frame: bytes) -> Envelope:
-    """Return the envelope of one whole frame; `DecodeError`, such as `VersionError`, for anything
-    else."""
+    """Check the header of a frame, and split the frame into an `Envelope`. Raises `DecodeError` for
+    an invalid frame, and its subclass `VersionError` for another format version."""
     if not HEADER.size <= len(frame) <= FRAME_MAX:
         raise DecodeError(f"a frame of {len(frame)} bytes")
     magic, version, kind, zero, cluster, link, length = HEADER.unpack_from(frame)

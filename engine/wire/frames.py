@@ -1,7 +1,9 @@
-"""Whole frames: a message in its envelope.
+"""Encoding and decoding of whole frames: a message together with its header (`envelope`).
 
-The first message of each class goes through `engine.wire.codec`. If the class is plain, later ones
-go through `engine.kernels.plain_messages`, which gives the same results several times as fast.
+The first message of each class goes through `engine.wire.codec`. A class is *plain* if it consists
+only of ints, bools, bytes, and tuples and records of those. Later messages of a plain class go
+through compiled code, `engine.kernels.plain_messages`, which gives the same results several times
+as fast.
 """
 
 from __future__ import annotations
@@ -17,8 +19,9 @@ _layouts_by_kind: dict[int, Layout] = {}
 _examined_classes: set[type] = set()
 
 decode_plain_frame = partial(unpack_frame, _layouts_by_kind)
-"""Return (kind, link number, message) for a frame and the expected cluster, or None if the frame
-needs `envelope.unpack` and `decode_body`."""
+"""Fast decoder, called with a frame and the expected cluster number. It returns (kind, link number,
+message), or None if the frame must take the general way through `envelope.unpack` and
+`decode_body`."""
 
 
 def encode_frame(value: object, cluster: int, link: int) -> bytes:
@@ -39,7 +42,8 @@ def decode_body(kind: int, body: bytes | memoryview) -> object:
 
 
 def _examine(cls: type) -> None:
-    """Register the layout of a message class if it is plain."""
+    """Register a message class with the compiled encoder and decoder, if they support the types of
+    all its fields."""
     if cls not in _examined_classes:
         _examined_classes.add(cls)
         if (shape := schema_of(cls).plain_shape) is not None:

@@ -44,8 +44,11 @@ class Welcome(Record):
 
 @register_message(5)
 class HandshakeRefused(Record):
-    """`why` is `token`, `cluster`, `version`, `role`, `stale`, `link`, or with keys `claim`, `key`
-    or `sender`; `text` is a sentence."""
+    """A listener's refusal of a client. `text` explains it in a sentence.
+
+    `why` is the reason as a code: `token`, `cluster`, `version`, `role`, `stale` or `link`, and
+    with keys also `claim`, `key` or `sender`.
+    """
 
     why: str
     text: str
@@ -53,10 +56,10 @@ class HandshakeRefused(Record):
 
 @register_message(6)
 class Resume(Record):
-    """From a dialer that reconnected: continue this link on the new connection."""
+    """Message with which a client that has reconnected continues its link on the new connection."""
 
 
 @register_message(7)
 class KeepAlive(Record):
-    """From a listener, ignored by dialers: sending it shows whether the dialer is still
-    connected."""
+    """Message that a listener sends to find out whether a client is still connected: sending fails
+    if it is not. Clients ignore it."""

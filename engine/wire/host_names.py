@@ -15,10 +15,10 @@ LOOKUP_SECONDS = 0.5
 
 
 class HostName:
-    """A name and its IP addresses, IPv4 first and IPv6 in brackets.
+    """A host name with its cached IP addresses.
 
-    `addresses` are those of the last lookup that succeeded; `error` is a sentence if the last one
-    failed, otherwise "".
+    `addresses` come from the last successful lookup: IPv4 first, then IPv6 in brackets. `error` is
+    a message if the latest lookup failed, and otherwise "".
     """
 
     def __init__(self, name: str) -> None:

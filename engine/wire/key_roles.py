@@ -1,4 +1,5 @@
-"""Links of clients whose keys have a limited role. `engine.replica.rights` has what they may do."""
+"""Subclasses of `Link` that mark clients whose keys have a limited role. `engine.replica.rights`
+defines what each role may do."""
 
 from __future__ import annotations
 
@@ -6,11 +7,13 @@ from engine.sansio import Link
 
 READER, CLIENT = "reader", "client"
 READ_ONLY_KEY = "this key has the role reader, so it may only read"
-"""Reason with which a server refuses other requests; clients of all releases compare it."""
+"""Message with which a server refuses a read-only key any request but a read. Clients of all
+releases compare this text, so it must not change."""
 
 
 class ReaderLink(Link):
-    """Link of a key with the role `reader`. Its messages are never batched."""
+    """Link of a client whose key has the role `reader`, and so may only read. Its messages are
+    decoded one by one, never passed on in a `RequestBatch`."""
 
     __slots__ = ()
 
@@ -22,4 +25,5 @@ class ClientLink(Link):
 
 
 LINK_CLASSES: dict[str, type[Link]] = {READER: ReaderLink, CLIENT: ClientLink}
-"""Classes of links by the role of their key; any other key, a token or none has a plain `Link`."""
+"""The subclass of `Link` for each limited role of a key. Clients with another role, with a token or
+without authentication get a plain `Link`."""

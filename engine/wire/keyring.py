@@ -62,7 +62,8 @@ FILE_MAX = 1 << 20
 REVOKED = "revoked"
 READER_MARK = "#+ "
 MOUNTED_DATA = "..data/"
-"""Beginning of the only links that are followed: those with which Kubernetes mounts a secret."""
+"""Prefix of the symbolic links with which Kubernetes mounts a secret. A key file may be a link only
+if its target begins with this."""
 ROLE_PERMISSIONS = {
     "replica": frozenset({"replica", "server", "client"}),
     "coordinator": frozenset({"coordinator", "worker"}),
@@ -72,9 +73,12 @@ ROLE_PERMISSIONS = {
     "admin": frozenset({"admin", "client"}),
     REVOKED: frozenset[str](),
 }
-"""Handshake roles that a key of each role may use. The workers of a coordinator use its key, and
-a replica forwards the requests of Redis clients to the leader as a client. A reader connects as a
-client, where the listener accepts readers."""
+"""For each role of a key, the roles that its holder may claim in the handshake.
+
+The workers of a coordinator use the coordinator's key. A replica connects as a client when it
+forwards requests of Redis clients to the leader. A reader connects as a client, but only to
+listeners that accept readers.
+"""
 ROLES = tuple(role for role in ROLE_PERMISSIONS if role != REVOKED)
 
 _KEY = re.compile(r"[0-9a-f]{64}", re.ASCII)
@@ -84,7 +88,8 @@ _MEMBER_MAX = 1 << 64
 
 
 class Allowed(Record):
-    """An entry of the list. `member` 0 means any member, `at` () any address."""
+    """One entry of the list of allowed keys. `member` restricts the key to one member ID, unless it
+    is 0. `at` restricts a server's key to these addresses, unless it is empty."""
 
     role: str
     key: str
@@ -104,7 +109,7 @@ class Allowed(Record):
 
 
 class KeyFileError(ValueError):
-    """A line of a key file does not match the grammar; the text says why."""
+    """A line of a key file is malformed; the message says why."""
 
 
 def check_name(name: str) -> str:

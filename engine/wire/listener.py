@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from engine.wire.curve_server import CurveServer
 
 ASSIGNED_NODE_FIRST = 1_000_000
-"""First node number that the listener assigns; the server itself assigns lower ones."""
+"""First node number that a listener assigns to clients that bring none. Lower numbers are left for
+the server to assign, as to its own workers."""
 CHALLENGES_MAX = 256
 KEEPALIVES_MAX = 8
 LINK_TIMEOUT = 60.0
@@ -32,8 +33,9 @@ LINK_TIMEOUT = 60.0
 a peer that returns later is refused with "link" and repeats the handshake."""
 
 RECEIVE_STEP, UNBATCHED_MAX = 256, 128
-"""`poll` stops after a step of `RECEIVE_STEP` frames with this many unbatched messages, whatever
-its limit is. Each of those takes about as long as twenty batched ones."""
+"""`poll` reads frames in steps of `RECEIVE_STEP`. It stops early once it has `UNBATCHED_MAX`
+messages that must be decoded one by one, since each of those costs about as much as twenty batched
+requests."""
 
 _NODE_MAX = 1 << 32
 _INCARNATION_MAX = 1 << 62
@@ -47,13 +49,16 @@ class _Peer(Record):
 
 
 class Listener(Closeable):
-    """Server endpoint at `address`; maps each authenticated client to a `Link`.
+    """Server endpoint at `address`, which represents each authenticated client as a `Link`.
 
-    `ipc://*` creates a private directory, removed by `close`; `address` is then the real address.
-    `token` is the path of a token file or of keys, for TCP. `cluster` 0 draws a random number.
-    Roles not listed are refused. Messages of `batched_kinds` are not decoded: all of one `poll`
-    are returned as one `RequestBatch`. With `readers`, keys of that role may connect as clients,
-    and their messages are not batched (`engine.wire.key_roles`). Raises RefusedError, UsageError.
+    `ipc://*` creates a private directory, which `close` removes; the attribute `address` has the
+    real address. `token` is the path of a token file or of keys, for TCP. With `cluster` 0 the
+    cluster number is random. Clients whose role is not in `roles` are refused. Raises RefusedError
+    or UsageError.
+
+    Messages of `batched_kinds` are not decoded: each `poll` returns them together as one
+    `RequestBatch`. With `readers`, read-only keys may connect as clients; their messages are not
+    batched (`engine.wire.key_roles`).
 
     If another program removes the file of an ipc socket, `check_socket` creates it again.
     """
@@ -86,9 +91,10 @@ class Listener(Closeable):
         self._batched_kinds = batched_kinds
         self._batched_requests: list[tuple[Link, bytes]] = []
         self._links_by_header: dict[bytes, tuple[bytes, Link]] = {}
-        """(route, link) of a client, by the header of its batched messages without the length."""
+        """Maps the header bytes of a batched request, without the length field, to the sender's
+        (ZeroMQ routing ID, link). This identifies the sender without parsing the header."""
         self._routes: dict[Link, tuple[bytes, int]] = {}
-        """(route, link number) by link."""
+        """The ZeroMQ routing ID and the link number of each connected client, by its link."""
         self._peers: dict[int, _Peer] = {}
         self._number_of_node: dict[tuple[str, int], int] = {}
         self._number_of_nonce: dict[tuple[str, bytes], int] = {}
@@ -142,7 +148,7 @@ class Listener(Closeable):
 
     @property
     def monitor(self) -> FrameSocket:
-        """Return the one of the `pollables` that reports opened and closed connections."""
+        """Return the socket, among the `pollables`, that reports opened and closed connections."""
         return self._monitored.pollables[1]
 
     @property
@@ -152,25 +158,33 @@ class Listener(Closeable):
 
     @property
     def warning(self) -> str:
-        """Return a sentence for operators; "" if there is no problem."""
+        """Return a message for operators about a problem with the socket or the keys, or "" if
+        there is none."""
         curve_warning = "" if self._curve is None else self._curve.warning
         return curve_warning or self._listening_socket.warning
 
     @property
     def connection_use(self) -> tuple[int, int] | None:
-        """Return the number of connections and its limit; None if only descriptors limit it."""
+        """Return the number of connections and their limit. Return None for a listener without
+        keys, which only the number of descriptors limits."""
         return None if self._curve is None else self._curve.connection_use
 
     @property
     def counts(self) -> dict[str, int]:
-        """Return counters: received, sent, lost (no such link, or its queue is full), refused
-        (connections, and by reason as `refused_REASON`), malformed (frames); with keys, dismissed
-        (links of revoked keys)."""
+        """Return the listener's counters:
+
+        * `received`, `sent`: messages
+        * `lost`: messages that could not be sent, because the link is gone or its queue is full
+        * `refused`, and `refused_REASON` for each reason: connections
+        * `malformed`: frames
+        * `dismissed`, only with keys: links that were dropped because their key was revoked
+        """
         self._listening_socket.count_refused(self._counts)
         return self._counts
 
     def check_socket(self) -> None:
-        """Check that the socket can still be reached. To be called about once a second."""
+        """Create the socket file again if it was removed, and follow changes of the host name's
+        address. Call it about once a second."""
         self._listening_socket.check_file()
 
     @property
@@ -205,7 +219,9 @@ class Listener(Closeable):
         return events
 
     def _receive_frames(self, frames: int, size: int) -> tuple[list[Any], list[Any]]:
-        """Receive frames in steps, and stop after a step with many unbatched messages."""
+        """Receive up to `frames` frames of about `size` bytes in total, and return (batched
+        requests, other messages). Stop early if there are many other messages, which are slow to
+        handle."""
         receive, links = self._frames.receive, self._links_by_header
         requests, others = receive(min(frames, RECEIVE_STEP), size, links)
         count = len(requests) + len(others)
@@ -230,8 +246,8 @@ class Listener(Closeable):
         return True
 
     def send_encoded(self, kind: int, messages: list[tuple[Link, bytes]]) -> None:
-        """Send encoded messages to clients that sent batched requests. Bodies have at most
-        `envelope.BODY_MAX` bytes."""
+        """Send already encoded message bodies, all of one `kind`, to clients whose requests came in
+        a `RequestBatch`. A body may have at most `envelope.BODY_MAX` bytes."""
         lost = self._frames.send_responses(kind, self.cluster, self._routes, messages)
         for number, error in lost:
             if number:
@@ -347,8 +363,12 @@ class Listener(Closeable):
             self._accept(route, hello, name)
 
     def _drop_revoked(self, curve_server: CurveServer) -> None:
-        """Drop links whose keys are no longer allowed, and answer authentication requests: in this
-        order, so that the monitor has reported each connection whose key was accepted."""
+        """Drop the links whose keys are no longer allowed, then answer waiting authentication
+        requests.
+
+        In this order, the socket's monitor has already reported every connection whose key was
+        accepted, so none escapes the check.
+        """
         if curve_server.check_due:
             for number in curve_server.revoked_links(self._down_since):
                 self._remove_link(number)
@@ -419,7 +439,7 @@ class Listener(Closeable):
         return not error
 
     def _mark_up(self, route: bytes, number: int, peer: _Peer) -> None:
-        """Record that a client is connected, over this route."""
+        """Record that a client is connected, and that `route` is its current ZeroMQ routing ID."""
         if self._batched_kinds:
             if not self._is_reader(number):
                 for prefix in self._header_prefixes(number):

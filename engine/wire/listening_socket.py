@@ -1,7 +1,8 @@
-"""Listening socket of a `Listener`: binds the address, limits connections, keeps its file.
+"""Listening socket of a `Listener`: binds the address, limits connections, and restores the socket
+file if it is removed.
 
-The socket is bound here and handed to ZeroMQ, which by itself would remove any file at the path of
-an ipc socket, and would accept connections until no file descriptor is left.
+The socket is bound here and then handed to ZeroMQ. On its own, ZeroMQ would remove any file at the
+path of an ipc socket, and would accept connections until no file descriptor is left.
 """
 
 from __future__ import annotations
@@ -25,16 +26,21 @@ from engine.wire.monitored_socket import STATUS_FULL, count_refused
 BACKLOG = 100
 RESERVES = {"replica": (16, 32), "server": (16, 32), "admin": (8, 64)}
 RESERVE = (4, 128)
-"""(reserve_divisor, reserve_max) of a `ConnectionLimit`, by role. Clients leave the most
-descriptors free: operators and other replicas can still connect when clients cannot, and files can
-be opened when no connection is possible."""
+"""How many descriptors a listener for clients leaves free, as (divisor, maximum): a quarter of the
+limit of open files, but at most 128.
+
+`RESERVES` has smaller reserves for other roles. So operators and other replicas can still connect
+when clients cannot, and files can be opened when no connection is possible.
+"""
 TOUCH_SECONDS = 3600.0
-"""Interval of updating the file's times: programs that clean /tmp remove files unused for days."""
+"""Interval at which the socket file's timestamps are updated, because programs that clean /tmp
+remove files that look unused for days."""
 CHECK_SECONDS, RETRY_SECONDS = 0.5, 10.0
-"""Seconds between two checks of the file, and after it could not be created again or between two
-lookups of a host name."""
+"""`CHECK_SECONDS` is the interval between checks that the socket file exists. `RETRY_SECONDS` is
+the delay after a failure to create it again, and the interval between lookups of the host name."""
 WAITING_ROLES = frozenset({"replica", "client", "admin"})
-"""Roles of the listeners of services, which wait for a host name that does not resolve yet."""
+"""A listener for any of these roles, as in a long-running service, starts even if its host name
+does not resolve yet, and binds once it does."""
 
 
 def client_descriptor_limit() -> int | None:
@@ -47,17 +53,19 @@ def client_descriptor_limit() -> int | None:
 
 
 def leaves_reserve(fd: int) -> bool:
-    """Return whether a client's new connection leaves the `RESERVE` free. A new descriptor has the
-    lowest free number, so at least that many are in use."""
+    """Return whether a new client connection with the descriptor `fd` leaves enough descriptors
+    free (see `RESERVE`). A new descriptor gets the lowest free number, so `fd` shows how many at
+    least are in use."""
     limit = client_descriptor_limit()
     return limit is None or fd < limit
 
 
 class ListeningSocket:
-    """Listens at `address` for a ZeroMQ socket; `mechanism` is that of its handshake.
+    """Socket that listens at `address` on behalf of a ZeroMQ socket. `mechanism` is the security
+    mechanism of its handshake, NULL or CURVE.
 
-    `warning` tells operators what happened to the file of an ipc socket, or to the host name; "" if
-    there is no problem.
+    `warning` is a message for operators about a removed socket file or a problem with the host
+    name; it is "" if there is none.
     """
 
     def __init__(
@@ -103,18 +111,19 @@ class ListeningSocket:
             raise RefusedError(f"Cannot listen at {address}: {why}.") from None
 
     def count_refused(self, counts: dict[str, int]) -> None:
-        """Add the connections refused since the last call because there were too many."""
+        """Add to `counts` the connections that were refused since the last call because the limit
+        was reached."""
         refused = sum([quota.refused for quota in self._quotas])
         if refused > self._refused_counted:
             count_refused(counts, "full", refused - self._refused_counted)
             self._refused_counted = refused
 
     def check_file(self) -> None:
-        """Listen again if the socket file was removed, and update its times so that it does not
-        look unused. With a host name, listen at its address if that is new.
+        """Keep the socket reachable; call it at least once a second.
 
-        Existing connections continue in either case. To be called about once a second, or more
-        often.
+        If the socket file was removed, listen there again. Otherwise update its timestamps now and
+        then, so that it does not look unused. If the host name resolves to a new address, listen
+        there too. Existing connections are not affected.
         """
         now = monotonic()
         if now < self._next_check:
@@ -136,7 +145,8 @@ class ListeningSocket:
             self.warning = f"{self._path} was removed and cannot be created again: {why}."
 
     def close(self) -> None:
-        """Remove the file; ZeroMQ closes the socket when its own is closed."""
+        """Remove the socket file. The descriptor is closed by ZeroMQ, together with the ZeroMQ
+        socket that owns it."""
         for quota in self._quotas:
             quota.close()  # before another socket can reuse this descriptor
         if self._file_exists():
@@ -181,7 +191,8 @@ class ListeningSocket:
         return self._identity is not None and _identity(self._path) == self._identity
 
     def _recreate(self) -> None:
-        """Listen at a second socket: closing the first would end its connections."""
+        """Create the removed socket file again, by binding a second socket. The first stays open,
+        because closing it would end its connections."""
         folder = os.path.dirname(os.path.abspath(self._path))
         with suppress(FileExistsError):
             os.mkdir(folder, 0o700)
@@ -203,10 +214,11 @@ class ListeningSocket:
 
 
 def rejection_bytes(mechanism: bytes) -> bytes:
-    """Return the reply to a refused client: a greeting of ZMTP 3.1 and an error.
+    """Return the bytes to send to a client that is refused because of the connection limit: a ZMTP
+    3.1 greeting and an error.
 
-    The error is repeated, which no client of libzmq accepts: after a single one it would reconnect
-    within milliseconds, forever.
+    The error is sent twice, a protocol violation that makes libzmq give up. After a single error it
+    would reconnect within milliseconds, forever.
     """
     greeting = b"\xff" + bytes(8) + b"\x7f\x03\x01" + mechanism.ljust(20, b"\0") + bytes(32)
     body = b"\x05ERROR\x03%d" % STATUS_FULL

@@ -19,17 +19,20 @@ T = TypeVar("T")
 Args = TypeVarTuple("Args")
 
 KEEPALIVE_SECONDS, HOST_TIMEOUT_MS = 2, 15_000
-"""Interval of TCP's probes, and the silence of a host after which its connections are closed.
+"""Interval between TCP keepalive probes, and the time after which connections to a silent host are
+closed.
 
 ZeroMQ's own heartbeats must stay off: libzmq 4.3.5 aborts the process if it sends or answers one on
-a connection that was closed while its receive queue was full. Releases up to 0.3 send them, and the
-answer cannot be turned off, so receive queues must not fill either: see `RECEIVE_MESSAGES`."""
+a connection that was closed while its receive queue was full. Releases up to 0.3 send heartbeats,
+and answering cannot be turned off, so receive queues must not fill either: see `RECEIVE_MESSAGES`.
+"""
 
 MONITOR_EVENTS_MAX = 1 << 16
 STATUS_FULL = 500
 """ZAP status (ZeroMQ RFC 27) that a listener sends if it has too many connections."""
 FULL = 3
-"""Monitor event for that status. Real event numbers have one bit each, so this one is free."""
+"""Event number with which `MonitoredSocket.events` reports that the server has too many
+connections. ZeroMQ's own event numbers are powers of two, so 3 is free."""
 _FULL_EVENTS = {
     (zmq.EVENT_HANDSHAKE_FAILED_AUTH, STATUS_FULL),
     # With CURVE, if it arrives before the dialer has sent its key.
@@ -38,9 +41,12 @@ _FULL_EVENTS = {
 QUEUE_MESSAGES = 4096
 """High-water mark of the send queue of each connection."""
 RECEIVE_MESSAGES = {zmq.DEALER: 0, zmq.ROUTER: 1 << 17}
-"""High-water mark of the receive queue of each connection. A dialer has none, since it only gets
-what it has requested or given credit for. That of a listener limits a flood, and exceeds the number
-of watches that a client may start at once."""
+"""High-water mark of each connection's receive queue, by socket type.
+
+A client (DEALER) has no limit, since it receives only what it has requested or allowed by flow
+control. A listener (ROUTER) has a limit against floods, which is larger than the number of watches
+that a client may start at once.
+"""
 
 
 def retry_interrupted(call: Callable[[*Args], T], *arguments: *Args) -> T:
@@ -54,7 +60,8 @@ def retry_interrupted(call: Callable[[*Args], T], *arguments: *Args) -> T:
 
 
 def count_refused(counts: dict[str, int], why: str, connections: int = 1) -> None:
-    """Count refused connections in the counters of a listener, and by reason."""
+    """Add refused connections to two of a listener's counters: `refused`, and `refused_WHY` for
+    this reason."""
     counts["refused"] += connections
     counts[f"refused_{why}"] = counts.get(f"refused_{why}", 0) + connections
 
@@ -71,8 +78,8 @@ class MonitoredSocket:
         events: int = 0,
         named: bool = False,
     ) -> None:
-        """`events` are monitored in addition to connects and disconnects; `named` as in
-        `Frames`."""
+        """Create the socket. `events` are monitored in addition to connects and disconnects. With
+        `named`, each received message comes with the key and the descriptor of its sender."""
         # A blocking close is fine: it waits for LINGER at most.
         self.context = context or zmq.Context()
         self.socket = self.context.socket(kind)
@@ -95,7 +102,8 @@ class MonitoredSocket:
             zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | events,
         )
         self.on_event: Callable[[int, int, str], None] | None = None
-        """Called with each monitor event: event, value, address."""
+        """Optional callback for each event of the socket's monitor. It receives the event number,
+        its value and the address."""
         self._monitor_frames = FrameSocket(self.monitor, routed=True)  # events also have two parts
         self.pollables = self.frames, self._monitor_frames
         """Sources to poll for input."""

@@ -24,22 +24,26 @@ if TYPE_CHECKING:
     from engine.wire.host_names import HostName
 
 HELLO_RETRY: Nanos = 250_000_000
-"""Interval between hellos: one may be lost, and a listener that refused may accept later."""
+"""Interval at which the handshake's `Hello` is repeated until the listener accepts it. A hello may
+be lost, and a listener that has refused may accept later."""
 RECONNECT_DELAY: Nanos = 250_000_000
-"""Delay after a listener refused because it is full: ZeroMQ does not reconnect by itself."""
+"""Delay before reconnecting to a listener that had too many connections. ZeroMQ does not reconnect
+by itself after that refusal."""
 NAME_CHECK_MIN, NAME_CHECK_MAX = 1_000_000, 250_000_000
-"""Intervals between looks at the addresses of a host name, which double while it is unreachable."""
+"""Shortest and longest interval, in nanoseconds, between checks of a host name's addresses. The
+interval doubles after each check while the host is unreachable."""
 NEXT_ADDRESS_DELAY: Nanos = 2_500_000_000
 """Time without a connection after which the next address of a host name is tried."""
 
 
 class ReconnectingDialer(Connection):
-    """Keeps one connection to a server, across restarts and failures of that server.
+    """Non-blocking client that keeps one connection to a server, across restarts and failures of
+    that server.
 
-    Messages and events name the peer `name` (`engine.sansio.peer`); `address` is where we connect.
-    If the listener restarted or expired the link, the handshake is repeated. `last_error` is why
-    the listener refused us, or None while it accepts us. A host name is resolved again and again
-    while there is no connection.
+    It connects to `address`, but its messages and events identify the server as `name` (see
+    `engine.sansio.peer`). If the listener has restarted or expired the link, the handshake is
+    repeated. `last_error` says why the listener refuses this client, and is None otherwise. While
+    there is no connection, a host name is resolved repeatedly.
     """
 
     def __init__(self, address: str, *, name: str = "", **identity: Any) -> None:
@@ -119,7 +123,8 @@ class ReconnectingDialer(Connection):
             self._dial()
 
     def _follow_host_name(self, host: HostName) -> None:
-        """Connect to another address if the name has lost this one, or if this one is silent."""
+        """Switch to another IP address of the host name if the name no longer resolves to the
+        current one, or if the current one has not answered for `NEXT_ADDRESS_DELAY`."""
         now = monotonic_ns()
         if now < self._name_check_at:
             return
@@ -146,19 +151,20 @@ class ReconnectingDialer(Connection):
         super()._dial()
 
     def send(self, value: object) -> bool:
-        """Hand a message to ZeroMQ; never blocks. False: there is no link, and the message is
-        lost."""
+        """Hand a message to ZeroMQ without blocking. Return False if the message is lost, because
+        the handshake is not complete or the queue is full."""
         return self.link is not None and self._send_message(value)
 
     def set_heartbeat(self, thread: HeartbeatThread, message: object) -> None:
-        """Set the message that the thread sends while there is a link; None for no message."""
+        """Set the message that the heartbeat `thread` sends to this server while the connection is
+        up. None turns heartbeats off."""
         self._stop_heartbeat()
         self._heartbeat = None if message is None else (thread, message)
         if self._heartbeat is not None and self.link is not None:
             thread.set_frame(self._frames, encode_frame(message, self.cluster, self._link_number))
 
     def _stop_heartbeat(self) -> None:
-        """Take the socket back from that thread, until the next welcome."""
+        """Stop the heartbeat thread from using this socket, until the next handshake succeeds."""
         if self._heartbeat is not None:
             self._heartbeat[0].set_frame(self._frames, b"")
 

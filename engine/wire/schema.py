@@ -22,11 +22,11 @@ from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, Any
 
 LENGTH_MAX = 1 << 20
-"""Maximum elements of one array and entries of one map; a plan of this many splits is 8 TB of
-input."""
+"""Maximum number of elements in one array, and of entries in one map. It is enough for a job's plan
+with 8 TB of input splits."""
 INT_KEYS_MAX = 1 << 16
-"""Maximum entries of a map with int keys. Ints can be chosen to collide in a dict; strings
-cannot."""
+"""Maximum number of entries in a map with int keys. It is low because an attacker can choose ints
+whose hashes collide in a dict, which is not possible with strings."""
 DEPTH_MAX = 64
 """Maximum nesting of records in records, and of tuples and maps in `Any`."""
 
@@ -54,44 +54,55 @@ class RawMap(list[tuple[Any, Any]]):
 
 Check = Callable[[Any], bool]
 Convert = Callable[[Any, int], Any]
-"""Convert (value, depth) to the value on the other side, or raise `SchemaError`."""
+"""Function that checks and converts one value for encoding or decoding, given the value and its
+nesting depth. It raises `SchemaError` for an invalid value."""
 
 PlainShape = tuple[type, tuple[Any, ...]]
-"""Type and parts of a plain value, as in `engine.kernels.plain_messages.Layout`."""
+"""Description of a type that the compiled encoder can handle: its Python type and the shapes of its
+parts, as in `engine.kernels.plain_messages.Layout`."""
 
 
 class FieldType(Record):
-    """A compiled annotation."""
+    """A field's annotation, compiled into functions that check and convert its values: `load` for
+    decoding, and `dump` for encoding."""
 
     load: Convert
     dump: Convert
     exact_type: type | None = None
-    """Type of all its values; None if there are several, or the field type is not flat."""
+    """The one Python type that all valid values have. None if there are several, or if the values
+    need conversion."""
     check: Check | None = None
-    """Check of flat field types: whether a value is valid, in a program and as decoded."""
+    """Function that returns whether a value is valid. Only *flat* types have one: those whose
+    values need no conversion to or from msgpack."""
     plain_shape: PlainShape | None = None
     columns: tuple[FieldType, ...] = ()
-    """Types of the positions of a flat `tuple[X, Y]`."""
+    """For a fixed-length `tuple[X, Y]` that needs no conversion, the field types of X and Y; else
+    empty."""
 
 
 # --- classes -------------------------------------------------------------------------------------
 
 
 class MessageSchema:
-    """Compiled fields of one class."""
+    """The compiled field types of one record class, with which its instances are checked, encoded
+    and decoded."""
 
     def __init__(self, cls: type) -> None:
         self.cls = cls
         self.field_types: tuple[FieldType, ...] = ()
         self.exact_types: tuple[type | None, ...] | None = None
-        """Type of each field, if all are flat and have one type each."""
+        """The Python type of each field, for a fast check. None unless every field has exactly one
+        type and needs no conversion."""
         self.extra_checks: tuple[tuple[int, Check], ...] = ()
-        """Then, checks for fields whose type alone is not sufficient."""
+        """(index, check) for the fields that `exact_types` alone cannot validate, such as
+        tuples."""
         self.scalars: tuple[type | None, ...] = ()
-        """Otherwise, the types of the scalar fields, which `pick_scalars` selects."""
+        """The types of the scalar fields, for a fast check when `exact_types` is None.
+        `pick_scalars` selects these fields from a message."""
         self.pick_scalars: Callable[[Any], tuple[Any, ...]] = tuple
         self.non_scalars: tuple[int, ...] = ()
-        """Indexes of the other fields."""
+        """Indexes of the fields that are not scalars, and so are checked and converted one by
+        one."""
         self.plain_shape: PlainShape | None = None
 
     def compile(self, unfinished: dict[type, MessageSchema]) -> None:
@@ -180,8 +191,8 @@ def schema_of(cls: type) -> MessageSchema:
 
 
 def _compile(cls: type, unfinished: dict[type, MessageSchema]) -> MessageSchema:
-    """Compile a class. `unfinished` has schemas in progress: records may contain their own
-    class."""
+    """Compile the schema of a record class. `unfinished` holds the schemas that are being compiled,
+    so that a record can contain its own class."""
     schema = schemas.get(cls) or unfinished.get(cls)
     if schema is None:
         check_fields(cls)
@@ -226,7 +237,8 @@ def _has_forward_reference(hint: Any) -> bool:
 
 
 def _origin_and_arguments(hint: Any) -> tuple[Any, tuple[Any, ...]]:
-    """Return `typing.get_origin` and `get_args`; the usual annotations need no slow import."""
+    """Return `typing.get_origin(hint)` and `typing.get_args(hint)`. For the usual annotations this
+    avoids the slow import of `typing`."""
     if isinstance(hint, types.GenericAlias):
         return hint.__origin__, hint.__args__
     if isinstance(hint, types.UnionType):
@@ -328,7 +340,8 @@ def _array_type(field_type: FieldType) -> FieldType:
 
 
 def _check_of_all(field_type: FieldType) -> Check:
-    """Return the check of many values of a flat type. Rows are checked by columns, in C loops."""
+    """Return a function that checks a whole sequence of values of one type that needs no
+    conversion. Tuples are checked column by column, so that the loops run in C."""
     if field_type.exact_type in _SCALARS:
         all_have_type = frozenset((field_type.exact_type,)).issuperset
         return lambda values: all_have_type(map(type, values))

@@ -71,7 +71,8 @@ def _parse_token(text: bytes, path: str) -> str:
 
 
 def proof(token: str, side: str, dialer_nonce: bytes, listener_nonce: bytes) -> bytes:
-    """Return the proof that we know the token. `side` is "dialer" or "listener"."""
+    """Return the HMAC with which one side of a handshake proves that it knows the token. `side` is
+    "dialer" or "listener"."""
     import hmac  # 3 ms, only needed for TCP
 
     message = side.encode() + b"\0" + dialer_nonce + listener_nonce
