@@ -22,7 +22,7 @@ imports run downwards only:
    The layers below never import these.
 9. `cmd/`, imported as `engine_cmd`: the command line, which `__main__` starts too
 
-PYTEST_DONT_REWRITE: without this word, pytest warns if a program has imported engine before it.
+PYTEST_DONT_REWRITE: this marker keeps pytest from warning if engine was imported before pytest ran.
 """
 
 import os
@@ -42,7 +42,8 @@ if os.environ.get("ENGINE_INTERPRETED") == "1":
 
 
 class _OldModuleFinder:
-    """Last finder of the import system: it finds the modules of earlier releases."""
+    """Import hook that resolves the module names of earlier releases. It comes last in
+    `sys.meta_path`, so it sees only names that were not found otherwise."""
 
     @staticmethod
     def find_spec(name: str, *_: object) -> object:

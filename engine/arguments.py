@@ -1,7 +1,8 @@
 """Checks and conversions of the arguments of public calls.
 
-Each function returns a value of an exact built-in type, which kernels and msgpack accept, or raises
-UsageError. `name` is the parameter as the caller knows it.
+Each function returns a value of an exact built-in type, never a subclass, as compiled code and
+msgpack require. An invalid value raises UsageError. `name` is the parameter's name, for the
+message.
 """
 
 from __future__ import annotations
@@ -26,8 +27,11 @@ def invalid_argument(name: str, expected: str, value: object) -> UsageError:
 def as_integer(
     value: Any, name: str, minimum: int | None = 0, maximum: int | None = INT64_MAX
 ) -> int:
-    """Return an integer of any type, such as NumPy's or an `IntEnum`. Floats and bools are
-    refused. Without `minimum`, the caller checks the range within 64 bits."""
+    """Check an integer argument and return it as a plain `int`.
+
+    Any integer type is accepted, such as NumPy's or an `IntEnum`; floats and bools are refused.
+    With `minimum` None, any negative value of 64 bits passes, and the caller checks the range.
+    """
     try:
         number = None if isinstance(value, bool) else int(index(value))
     except TypeError:
@@ -41,8 +45,8 @@ def as_integer(
 
 
 def as_seconds(value: Any, name: str) -> float:
-    """Return a duration that is a number of any type or a `timedelta`. It may be negative or
-    infinite, but not NaN."""
+    """Convert a duration argument, a number of any type or a `timedelta`, to seconds as a float. It
+    may be negative or infinite, but not NaN."""
     try:
         # `float` would parse text, and take NumPy's timedelta64 of any unit for seconds.
         is_number = not isinstance(value, str | bytes) and hasattr(value, "__float__")
@@ -58,12 +62,14 @@ def as_seconds(value: Any, name: str) -> float:
 
 
 def as_timeout(value: Any, name: str = "timeout") -> float | None:
-    """Return `as_seconds`, or None for no limit."""
+    """Convert a timeout argument to seconds, as `as_seconds` does. None, for no limit, stays
+    None."""
     return None if value is None else as_seconds(value, name)
 
 
 def as_flag(value: Any, name: str) -> bool:
-    """Return the truth of a value; an array has none."""
+    """Convert an argument to a bool. Raises UsageError for a value without a truth value, such as a
+    NumPy array."""
     try:
         return bool(value)
     except (TypeError, ValueError):
@@ -71,14 +77,15 @@ def as_flag(value: Any, name: str) -> bool:
 
 
 def as_text(value: Any, name: str) -> str:
-    """Return a `str`, also for an instance of a subclass such as a `StrEnum`."""
+    """Check that an argument is text and return it as a plain `str`, even if it is of a subclass
+    such as a `StrEnum`."""
     if not isinstance(value, str):
         raise invalid_argument(name, "text", value)
     return str.__str__(value)
 
 
 def as_path(value: Any, name: str) -> str:
-    """Return a path that is text, bytes or a `Path`."""
+    """Convert a path argument, which may be text, bytes or a `Path`, to a `str`."""
     path = value.__fspath__() if hasattr(type(value), "__fspath__") else value
     encoding = "utf-8", "surrogateescape"  # protocol cores import this module, so it has no `os`
     try:
@@ -91,7 +98,8 @@ def as_path(value: Any, name: str) -> str:
 
 
 def as_list(value: Any, name: str, expected: str) -> list[Any]:
-    """Return the items of an iterable other than text. `expected` is such as "a list of keys"."""
+    """Convert an iterable argument to a list; text and bytes are refused. `expected` describes the
+    argument for the error message, as in "a list of keys"."""
     try:
         items = None if isinstance(value, str | bytes | bytearray) else iter(value)
     except TypeError:

@@ -14,14 +14,15 @@ from engine.errors import EngineError, UsageError
 from engine.static_typing import Any, BinaryIO, Iterator
 
 DEPTH_MAX = 100
-"""Levels of lists and objects inside each other. Python can print and compare that many."""
+"""Maximum nesting depth of lists and objects in JSON input. Python can still print and compare
+values of that depth."""
 TOO_DEEP = f"it is nested more than {DEPTH_MAX} levels deep, which is the limit"
 _BLOCK_BYTES = 1 << 16
 
 
 def over_limit(name: str, size: int | None, limit: int, unit: str = "bytes") -> str:
-    """Return a sentence about something too large, without its full stop. `size` is None if it was
-    not read to its end."""
+    """Return the message that `name` exceeds a limit, without a final full stop. Pass None for
+    `size` if it is unknown because the input was not read to its end."""
     if size is None:
         return f"{name} has more than {limit:,} {unit}, which is the limit"
     return f"{name} has {size:,} {unit}, and the limit is {limit:,}"
@@ -34,8 +35,8 @@ def read_limited(
     error_class: type[EngineError] = UsageError,
     hint: str = "",
 ) -> bytes:
-    """Return the rest of a file. Raises `error_class` if that has more than `limit` bytes;
-    `hint` ends its sentence."""
+    """Read a file to its end and return the bytes. Raises `error_class` if there are more than
+    `limit`; `hint` is appended to that message."""
     data = BytesIO()  # a single `read` would allocate the whole limit
     while block := file.read(min(_BLOCK_BYTES, limit + 1 - data.tell())):
         data.write(block)
@@ -92,7 +93,8 @@ def parse_json(text: str | bytes, **options: Any) -> Any:
 
 
 def cause(error: Exception) -> str:
-    """Return the reason in parentheses if a file was refused for its nesting, and otherwise ""."""
+    """Return a suffix for the message about invalid JSON: the reason in parentheses if `error` says
+    that it was nested too deeply, and otherwise ""."""
     return f" ({TOO_DEEP})" if error.args == (TOO_DEEP,) else ""
 
 

@@ -1,7 +1,8 @@
 """Substitutes for standard streams that were closed when the program started, as by `2>&-`.
 
-Python sets such a stream to None, so `print(file=sys.stderr)` writes to stdout. Its descriptor is
-also free: the next file that is opened gets it, and with it all that is written to the stream.
+Python sets such a stream to None, so `print(file=sys.stderr)` writes to stdout. Its descriptor
+number is also free. The next file that is opened would get that number, and would then receive
+everything that is written to the stream.
 """
 
 from __future__ import annotations
@@ -12,7 +13,8 @@ import sys
 
 
 def replace_closed_streams() -> None:
-    """Occupy the closed ones of descriptors 0, 1 and 2, for this process and its children.
+    """Open a placeholder for each of the descriptors 0, 1 and 2 that is closed. Child processes
+    inherit the placeholders.
 
     Output to them is discarded. `sys.stdin` stays None, and reading descriptor 0 fails.
     """
@@ -42,8 +44,12 @@ def _null_output() -> int:
 
 
 def _unreadable_input() -> int:
-    """Return a socket without a peer. /dev/null would be an empty input when it is opened again as
-    /dev/stdin."""
+    """Return a descriptor to replace a closed stdin: an unconnected socket, on which every read
+    fails.
+
+    /dev/null would not do, because opening it again as /dev/stdin would give an empty input instead
+    of an error.
+    """
     import socket
 
     return socket.socket(socket.AF_UNIX).detach()

@@ -1,8 +1,8 @@
 """Keeps the names of earlier releases working, with a `DeprecationWarning`.
 
-`engine.old_names` lists them. A module whose names or classes are listed there ends with
-`keep_old_names(__name__)`. Modules that no longer exist are made when they are imported, for which
-`engine/__init__.py` registers `find_old_module`.
+`engine.old_names` lists the names. A module that has old names, or classes with old names, calls
+`keep_old_names(__name__)` at its end. A module that no longer exists is created when it is
+imported: `engine/__init__.py` installs an import hook that calls `find_old_module`.
 """
 
 from __future__ import annotations
@@ -18,23 +18,26 @@ if TYPE_CHECKING:
     from types import CodeType, ModuleType
 
 _prepared: set[str] = set()
-"""Modules whose classes and functions have their old names."""
+"""Names of the modules for which `keep_old_names` has already run."""
 
 
 def warn_renamed(old: str, new: str) -> None:
-    """Warn the caller of the calling function."""
+    """Issue a DeprecationWarning that `old` is now called `new`. It points at the code that called
+    this function's caller."""
     import warnings
 
     warnings.warn(f"{old} is called {new.replace(':', '.')}", DeprecationWarning, stacklevel=3)
 
 
 def renames(path: str) -> dict[str, str]:
-    """Return the new name of each old one in a module, class or function of `RENAMED`."""
+    """Return a dict from old to new names for one key of `RENAMED`, which names a module, class or
+    function."""
     return dict(pair.split("=") for pair in RENAMED.get(path, "").split())
 
 
 def keep_old_names(module: str) -> None:
-    """Give a module, its classes and its functions their old names."""
+    """Make the old names listed in `RENAMED` work in a module: those of its attributes, of its
+    classes' members, and of its functions' keyword arguments."""
     _prepared.add(module)
     _add_module_names(sys.modules[module], module)
     for path in RENAMED:
@@ -57,7 +60,8 @@ def _load(path: str) -> Any:
 
 
 def _add_module_names(module: ModuleType, home: str) -> None:
-    """Make `module` find its old names, by default in the module `home`."""
+    """Give `module` a `__getattr__` that resolves its old names. The new names are looked up in the
+    module `home`, unless they are written as `module:name`."""
     names, fallback = renames(module.__name__), vars(module).get("__getattr__")
 
     def find(name: str) -> Any:
@@ -79,7 +83,8 @@ def _add_module_names(module: ModuleType, home: str) -> None:
 
 
 def find_old_module(name: str) -> ModuleSpec | None:
-    """Return the import specification of a module of `MODULES` or `MOVED`, or None."""
+    """Return an import specification for a module name of an earlier release, or None if `MODULES`
+    and `MOVED` do not list the name."""
     from importlib.machinery import ModuleSpec
 
     if name not in MODULES and name not in MOVED:
@@ -90,13 +95,14 @@ def find_old_module(name: str) -> ModuleSpec | None:
 
 
 class _OldModuleLoader:
-    """Loader of the modules of `MODULES` and `MOVED`."""
+    """Import loader for the module names of earlier releases, which `MODULES` and `MOVED` list."""
 
     def create_module(self, _: ModuleSpec) -> None:
         """Let Python create an empty module."""
 
     def get_code(self, name: str) -> CodeType:
-        """Return what `python -m` runs. A running server starts its children by their old names."""
+        """Return code that runs the module under its new name, so that `python -m OLD_NAME` works.
+        A server of an earlier release that is still running starts its child processes that way."""
         home = (MODULES | MOVED)[name]
         warn_renamed(name, home)
         text = f"import runpy; runpy.run_module({home!r}, run_name='__main__', alter_sys=True)"
@@ -124,8 +130,8 @@ class _OldModuleLoader:
 
 
 class OldMember:
-    """Descriptor that stands for another member of the class, or for a function or property that is
-    given as `module:name`."""
+    """Descriptor for the old name of a class member. It warns, and forwards to the member `new`, or
+    to a function or property elsewhere if `new` is written as `module:name`."""
 
     def __init__(self, old: str, new: str) -> None:
         self.old, self.new = old, new
@@ -160,7 +166,8 @@ def _add_members(cls: Any, names: dict[str, str]) -> None:
 
 
 def _translate(callee: str, given: dict[str, Any], names: dict[str, str], level: int) -> Any:
-    """Return keyword arguments under their new names; `level` is the `stacklevel` of the caller."""
+    """Rename the old keyword arguments in `given`, with a warning for each, and return the dict.
+    `level` is the `stacklevel` for the warnings."""
     for old in names.keys() & given.keys():
         import warnings
 

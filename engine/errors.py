@@ -1,4 +1,4 @@
-"""Operational errors, one class per kind of reaction.
+"""Operational errors. There is one class for each way in which a caller may need to react.
 
 An error that a user can cause has a message of one sentence: what failed, where, and what to do.
 The command line prints it and exits with `exit_code`. Any exception that is not an `EngineError` is
@@ -14,8 +14,11 @@ __all__ = [
 
 
 def reduce_exception(error: BaseException) -> tuple[object, ...]:
-    """`__reduce__` for an exception whose constructor takes other arguments than its `args`.
-    Without it, the exception cannot be copied, and hangs a `multiprocessing.Pool`."""
+    """Implement `__reduce__` for an exception whose constructor does not take its `args`.
+
+    By default such an exception cannot be copied or unpickled, and raising it in a worker hangs a
+    `multiprocessing.Pool`.
+    """
     base = next(kind for kind in type(error).__mro__ if kind.__module__ == "builtins")
     _, arguments, *state = base.__reduce__(error)  # type: ignore[call-arg, str-unpack]
     return _restore_exception, (type(error), base, arguments), *state
@@ -30,7 +33,8 @@ def _restore_exception(
 
 
 class EngineError(Exception):
-    """A definite failure that is not a bug: the request was not executed."""
+    """Base class of engine's errors: a failure that is not a bug. The request was not executed,
+    unless the error is an `OutcomeUnknown`."""
 
     exit_code = 1
     __reduce__ = reduce_exception
@@ -49,7 +53,8 @@ class NotFoundError(EngineError):
 
 
 class ConnectionFailed(EngineError):
-    """No server answered, or none that could authenticate itself."""
+    """No server answered, or no server that answered could prove its identity. The request was not
+    executed."""
 
     exit_code = 4
 
@@ -67,8 +72,11 @@ class RefusedError(EngineError):
 
 
 class NoSpaceError(RefusedError, ConnectionFailed):
-    """A write was refused because the disks of too many replicas are full, or at a quota that a
-    disk has lowered. It can be repeated later, as after a `ConnectionFailed`."""
+    """A write was refused because too many replicas lack disk space: their disks are full, or the
+    store has reached a quota that was lowered to fit a disk.
+
+    Nothing was changed. As after a `ConnectionFailed`, the write can be repeated later.
+    """
 
     def __init__(self, *args: object) -> None:
         super().__init__(*args or [
@@ -95,8 +103,11 @@ class DamagedData(EngineError):
 def unreadable_file(
     path: str, error: OSError, *, missing: str, error_class: type[EngineError] = UsageError
 ) -> EngineError:
-    """Return the error for a file that could not be read: NotFoundError with the message `missing`
-    if there is none, otherwise one of `error_class` with the reason."""
+    """Convert the OSError from reading a file to an engine error, and return it.
+
+    A missing file gives a NotFoundError with the message `missing`. Any other failure gives an
+    `error_class` that names the path and the reason.
+    """
     if isinstance(error, FileNotFoundError):
         return NotFoundError(missing)
     return error_class(f"{path} cannot be read: {error.strerror}.")

@@ -26,8 +26,11 @@ PACKAGES = {
     "remote": ("fsspec[http]>=2025.10", "s3fs>=2025.10"),
     "spark": ("pyspark>=3.5,<5", "pyarrow>=15", "pandas>=2.2,<3"),
 }
-"""Requirements of the extras of pyproject.toml that users need. Advice names them and not the
-extra, since an index of packages may have another project with the name engine."""
+"""The requirements of each extra in pyproject.toml that users may need.
+
+Error messages advise installing these packages directly and not `engine[EXTRA]`, since a package
+index may have another project with the name engine.
+"""
 
 
 def install_command(*requirements: str) -> str:
@@ -50,5 +53,6 @@ def _is_environment_of_uv() -> bool:
 
 
 def install_advice(extra: str) -> str:
-    """Return the end of a message about a missing extra. No full stop should follow the command."""
+    """Return "install it with: COMMAND" for the packages of an extra. Put it at the end of a
+    message, without a full stop, so that the command can be copied."""
     return f"install it with: {install_command(*PACKAGES[extra])}"

@@ -1,8 +1,9 @@
-"""Runs the Python source of the modules that are also installed in compiled form.
+"""Import hook that loads the Python source of modules that are also installed in compiled form.
 
-`setup.py` compiles the hot paths of the Redis port from their Python source (`ext/typed`), and the
-import system prefers the compiled files. Their classes cannot be patched or stepped through, so the
-simulations, with their planted bugs, run the source. So does a process with ENGINE_INTERPRETED=1.
+`setup.py` compiles the hot paths of the Redis port from their Python source (`ext/typed`), and
+Python normally imports the compiled files. Compiled classes cannot be patched or stepped through.
+So the simulations, which plant bugs by patching, use the source instead, and so does any process
+with ENGINE_INTERPRETED=1.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from importlib.util import spec_from_file_location
 
 
 class _SourceFinder:
-    """First finder of the import system: it finds the `.py` file of a module of engine."""
+    """Import hook that finds the `.py` file of an engine module. It comes first in `sys.meta_path`,
+    so it wins over a compiled file of the same name."""
 
     @staticmethod
     def find_spec(name: str, path: list[str] | None, _: object = None) -> ModuleSpec | None:
@@ -36,7 +38,10 @@ def compiled_modules() -> list[str]:
 
 
 def use_source() -> None:
-    """Import the source from now on. This does nothing once a compiled module was imported, since
-    those depend on each other."""
+    """Make later imports of engine's modules load their Python source, not their compiled form.
+
+    It does nothing if a compiled module was imported already, because the compiled modules depend
+    on each other and cannot be mixed with source.
+    """
     if _SourceFinder not in sys.meta_path and not compiled_modules():  # type: ignore[comparison-overlap]
         sys.meta_path.insert(0, _SourceFinder)  # type: ignore[arg-type]

@@ -1,7 +1,7 @@
-"""JSON text of plain values, as `json.dumps` writes it.
+"""Small JSON encoder that writes the same text as `json.dumps`, without importing `json`.
 
 Importing `json`, and with it `re` and `enum`, would add a tenth to the time of a small job, which
-only writes JSON. Strings are quoted by the C functions of that module.
+never needs to parse JSON. Strings are quoted by the same C functions that `json` uses.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ _NOT_FINITE = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
 
 
 class Encoded(str):
-    """JSON that `json_text` includes as it is."""
+    """A string that already is JSON. `json_text` inserts it unchanged instead of quoting it."""
 
     __slots__ = ()
 
 
 def json_text(value: Any, *, indent: int = 0, ensure_ascii: bool = True) -> str:
-    """Return the JSON of a value, on one line without `indent`. Raises TypeError for other types
-    than those of JSON, and for keys that are not strings."""
+    """Return a value as JSON, on one line unless `indent` is given. Raises TypeError for types that
+    JSON lacks, and for keys that are not strings."""
     quote = encode_basestring_ascii if ensure_ascii else encode_basestring
     return _encode(value, quote, "\n" if indent else "", " " * indent)
 

@@ -1,8 +1,8 @@
-"""Wrapping of a message for a terminal, which keeps commands and paths in one piece.
+"""Line wrapping for terminal messages that never breaks inside a command or a path.
 
-A piece that is wider than the terminal gets a line of its own. The terminal then continues it in
-the next row without a line end, so that it can still be copied. A small job may wrap its summary,
-so this module does without `re` and `textwrap`, which are slow to import.
+A command or path that is wider than the terminal gets a line of its own. The terminal then
+continues it in the next row without a line end, so that it can still be copied. Even a small job
+may wrap its summary, so this module avoids `re` and `textwrap`, which are slow to import.
 """
 
 from __future__ import annotations
@@ -11,10 +11,11 @@ import os
 import sys
 
 COMMAND_FOLLOWS = "with:"
-"""After this word, the rest of a message is a command."""
+"""Word after which the rest of a message is a command, as in "install it with: …", and so is not
+wrapped."""
 PATH_WORDS_MAX = 12
 PARENTHESIS_MAX = 32
-"""Length up to which a remark in parentheses stays in one piece."""
+"""A remark in parentheses of up to this many characters is not broken across lines."""
 
 
 def display_width(text: str) -> int:
@@ -36,8 +37,12 @@ def truncate(text: str, width: int) -> str:
 
 
 def wrap(text: str, width: int, indent: int | None = None) -> list[str]:
-    """Return the lines of a text. By default, the row of a table continues in its last column, and
-    other text is indented by two more spaces."""
+    """Wrap a text to `width` columns, and return the lines.
+
+    Continuation lines are indented by `indent`. By default a table row (cells separated by two
+    spaces) continues under its last column, and other text is indented two spaces more than its
+    first line.
+    """
     margin = len(text) - len(text.lstrip(" "))
     if indent is None:
         gap = text.rfind("  ", margin, width // 2)
@@ -92,7 +97,9 @@ def _piece_end(words: list[str], start: int) -> int:
 
 
 def _quoted_end(words: list[str], start: int) -> int:
-    """Return the end of a command in backticks, a quoted word, or a call with a string."""
+    """Return the index after the last word of the quotation that begins at `words[start]`: a
+    command in backticks, text in quotes, or a call with a string argument. Return `start + 1` if
+    none begins there."""
     if words[start].lstrip("($").startswith(("`", "'")) or '("' in words[start]:
         in_command, quote = False, ""
         for end in range(start, len(words)):
@@ -109,8 +116,12 @@ def _quoted_end(words: list[str], start: int) -> int:
 
 
 def _path_end(words: list[str], start: int) -> int:
-    """Return the end of a path with spaces. Messages do not mark their paths, so it is recognised
-    as an argument of this program, or as something that exists or whose folder does."""
+    """Return the index after the last word of a path with spaces that begins at `words[start]`, or
+    `start + 1` if there is none.
+
+    Messages do not mark their paths. Words count as a path if they are an argument of this program,
+    or if the file or its folder exists.
+    """
     for end in range(min(start + PATH_WORDS_MAX, len(words)), start + 1, -1):
         path = " ".join(words[start:end]).lstrip("(").rstrip(".,:;")
         folder = " ".join([*words[start : end - 1], words[end - 1].partition("/")[0]])

@@ -13,7 +13,8 @@ import stat
 from engine.terminal import quote_path
 
 LOST_AND_FOUND = "lost+found"
-"""Folder that a new file system has, so that the root of a volume is never empty."""
+"""Name of the folder that every new ext4 file system has. The root of a fresh volume counts as
+empty despite it."""
 ACCESS, WRITE = stat.S_IRWXG | stat.S_IRWXO, stat.S_IWGRP | stat.S_IWOTH
 
 
@@ -23,7 +24,9 @@ def has_trusted_owner(status: os.stat_result) -> bool:
 
 
 def others_may(status: os.stat_result, bits: int) -> bool:
-    """Return whether other users have one of these permissions: `ACCESS` or `WRITE`."""
+    """Return whether a file's mode gives other users any of the permission `bits`, which are
+    `ACCESS` or `WRITE`. A group with no members but this user and root does not count as other
+    users."""
     granted = status.st_mode & bits
     return bool(granted & stat.S_IRWXO or (granted and not _is_private_group(status.st_gid)))
 
@@ -54,22 +57,27 @@ def is_read_only_mount(path: str) -> bool:
 
 
 def chmod_advice(path: str, mode: int) -> str:
-    """Return how to give a file a safe mode, whose digits are octal."""
+    """Return advice for an error message on how to give a file the safe `mode`, written as for
+    chmod (600). On a read-only mount, the advice is how to mount the Kubernetes secret instead."""
     if is_read_only_mount(path):
         return "mount it with the mode 0440 (`defaultMode`) and a group of its own (`fsGroup`)"
     return f"run `chmod {mode:d} {quote_path(path)}`"
 
 
 def make_private(folder: str) -> None:
-    """Close a folder to other users. The root of a volume, which belongs to root, is left as it is
-    unless others can write to it. Raises OSError."""
+    """Set a folder's mode to 0700. Raises OSError.
+
+    A folder that belongs to root, such as the top of a mounted volume, is left as it is if this
+    process is not root and other users cannot write to it.
+    """
     status = os.stat(folder)
     if os.geteuid() == 0 or status.st_uid != 0 or others_may(status, WRITE):
         os.chmod(folder, 0o700)
 
 
 def open_private(path: str, flags: int) -> int:
-    """Open a file that only this user can read, also if it exists; an `opener` for `open`."""
+    """Open a file so that only this user can access it, and return the descriptor. An existing file
+    of this user gets the mode 0600 too. Pass this function to `open` as `opener`."""
     descriptor = os.open(path, flags, 0o600)
     try:
         status = os.fstat(descriptor)

@@ -25,16 +25,16 @@ class Outcome(Record, Generic[Answer]):
 
 
 class RetryingCall(Generic[Answer]):
-    """Client request with retry: sends it until it is answered or `timeout` passes, counted from
-    the first step.
+    """A client request that is sent repeatedly, until it is answered or `timeout` has passed since
+    the first `step`.
 
     Subclasses implement `send_request` (send to one or more servers), `on_message` (interpret an
-    answer), `on_link_change` (a server connected or disconnected) and `timeout_text` (begin of the
-    error message). `connected` is the client's own set of connected servers, shared by all its
-    calls.
+    answer), `on_link_change` (a server connected or disconnected) and `timeout_text` (the start of
+    the error message). `connected` is the client's set of connected servers, which all its calls
+    share.
 
-    Without an answer in time, the call fails with `OutcomeUnknown` if the request was handed to a
-    connected server, else with `ConnectionFailed`: then it was certainly not executed.
+    After a timeout, the call fails with `OutcomeUnknown` if the request was handed to a connected
+    server. Otherwise it was certainly not executed, and the call fails with `ConnectionFailed`.
     """
 
     retry_interval: Nanos = 100_000_000
@@ -70,7 +70,8 @@ class RetryingCall(Generic[Answer]):
         raise NotImplementedError
 
     def send(self, address: str, message: object, *, read_only: bool = False) -> None:
-        """Send a message. `read_only`: receiving it changes no state at the server."""
+        """Queue a message to a server. Pass `read_only` if it changes nothing there; a timeout
+        after only such messages is a `ConnectionFailed`, not an `OutcomeUnknown`."""
         self.contacted.add(address)
         self.maybe_executed |= address in self.connected and not read_only
         self._sends.append(Send(peer(address), message))

@@ -13,9 +13,10 @@ Both run the same loop, and only the waiting between two iterations differs::
 Rules
 
 * `step` never raises for anything a peer can send; an exception is a bug and the process exits.
-* Equal (recovered state, settings, seed, events) give equal `Ready`, under any PYTHONHASHSEED.
-* Groups of writes are numbered 1, 2, 3 …: the n-th `Ready` with writes has ticket n, for the core
-  and for the environment. `Synced(n)` says that every group up to n survives power loss.
+* A core is deterministic: the same recovered state, settings, seed and events give the same
+  `Ready`, under any PYTHONHASHSEED.
+* The writes of one `Ready` form a group. Core and environment both number these groups 1, 2, 3 …,
+  and call the number a *ticket*. `Synced(n)` says that every group up to n survives power loss.
 * Messages that depend on a write wait in `Ready.sends_after_sync` until that write, and every one
   before it, is durable. A `Job` that depends on a write is started only after its `Synced`.
 * Work that takes over 5 ms is a `Job`, and its result arrives as `JobFinished`.
@@ -37,18 +38,20 @@ from engine.record import Record
 from engine.static_typing import Protocol
 
 Nanos = int
-"""Monotonic nanoseconds; never wall time, never float."""
+"""A time or duration in integer nanoseconds. Times come from the monotonic clock, never from the
+wall clock."""
 
 Int64 = int
-"""An integer that is known to fit into 64 bits, which a compiled module keeps as one of C."""
+"""An integer that is known to fit into 64 bits. Compiled modules store it as a C integer."""
 
 SECOND: Nanos = 1_000_000_000
 NEVER: Nanos = 1 << 62
-"""A time after all others."""
+"""A time later than any real one, for deadlines that never come."""
 
 
 def to_nanos(seconds: float, name: str = "timeout") -> Nanos:
-    """Return a timeout in nanoseconds, from 0 to about 70 years. Raises UsageError."""
+    """Convert a timeout in seconds to nanoseconds, clamped to the range from 0 to about 70 years.
+    Raises UsageError if it is not a duration."""
     return int(min(max(as_seconds(seconds, name), 0) * SECOND, NEVER // 2))
 
 
@@ -100,14 +103,15 @@ class Received(Record):
 
 
 class RequestBatch(Record):
-    """Requests of a batched kind that arrived in one loop iteration: the link of each client
-    and the undecoded message body."""
+    """Event with all client requests of one loop iteration that the listener has left undecoded, so
+    that they can be processed in bulk. Each is a pair of the client's link and the message body."""
 
     requests: tuple[tuple[Link, bytes], ...]
 
 
 class Synced(Record):
-    """Every write group up to `ticket` survives power loss."""
+    """Event: the groups of writes with the numbers up to `ticket` are durable, and so survive power
+    loss."""
 
     ticket: int
 
@@ -129,16 +133,17 @@ class LinkChanged(Record):
 
 
 class ProcessExited(Record):
-    """A process exited: exit code, or minus the signal that ended it."""
+    """Event: a worker process has exited. `code` is its exit code, or the negated number of the
+    signal that killed it."""
 
     process: int
     code: int
 
 
 class ProgressChanged(Record):
-    """The progress page of a process changed since it was last read.
+    """Event: a worker's progress counters in shared memory have changed since they were last read.
 
-    `position` holds the words of the page, as in `engine.runtime.workers.progress_pages`.
+    `position` holds the current counters (see `engine.runtime.workers.progress_pages`).
     """
 
     process: int
@@ -184,8 +189,9 @@ class Write(Record):
 
 
 class Job(Record):
-    """Long work for the environment: `work` is plain data that the service's environment
-    understands."""
+    """Request to the environment to do long work in the background. `work` describes it as plain
+    data, in a form that the service defines. The result arrives as `JobFinished` with the same
+    `number`."""
 
     number: int
     work: object
@@ -209,8 +215,8 @@ class ReadState(Record):
 
 
 class Ready(Record):
-    """Actions to carry out after a step, in this order. `sends_after_sync` leave once all writes so
-    far are durable."""
+    """The actions that a core asks for after a step, to be carried out in the order of the fields.
+    `sends_after_sync` are sent only once all writes so far are durable."""
 
     writes: tuple[Write, ...] = ()
     sends: tuple[Send, ...] = ()
@@ -220,7 +226,8 @@ class Ready(Record):
     applies: tuple[ApplyRange, ...] = ()
     reads: tuple[ReadState, ...] = ()
     results: tuple[object, ...] = ()
-    """Results of the operations that the server itself requested from its core."""
+    """Results of operations that the server loop itself, and not a peer, has requested from its
+    core."""
 
 
 def only_sends(sends: tuple[Send, ...], wake_at: Nanos | None) -> Ready:
@@ -248,14 +255,16 @@ class Environment(Protocol):
         """Send messages without blocking: a message for a full connection is lost."""
 
     def write(self, writes: Sequence[Write]) -> int:
-        """Start writing one group and return its ticket. `Synced` follows, in order."""
+        """Start writing a group of records, and return the group's number, its ticket. A `Synced`
+        event later reports the ticket as durable; groups become durable in order."""
 
     def start(self, job: Job) -> None:
         """Start a job; `JobFinished` follows, unless the documentation of the job says
         otherwise."""
 
     def crash_point(self, name: str) -> None:
-        """Mark a named crash point for tests; does nothing in production.
+        """Mark a point at which a test may crash the process. In production it does nothing.
 
-        `Server.iterate` names `drained`, `stepped`, `written`, `sent` and `turned`, in this order.
+        `Server.iterate` passes the points `drained`, `stepped`, `written`, `sent` and `turned`, in
+        this order.
         """

@@ -20,11 +20,11 @@ from engine.sansio import (
 )
 
 STALL_MIN: Nanos = SECOND // 100
-"""Delays of the loop below this are ignored: timers are imprecise, and other processes need the
-CPU."""
+"""Shortest delay of the event loop that is reported to the core as `LoopStalled`. Shorter delays
+are normal: timers are imprecise, and other processes need the CPU too."""
 
 observers: list[Callable[[Server], None]] = []
-"""Functions that are called with each new server, for failpoints."""
+"""Functions that are called with each new `Server`. Tests use them to install failpoints."""
 
 
 class Server:
@@ -35,7 +35,8 @@ class Server:
         self.core = core
         self.environment = environment
         self.marks_crash_points = True
-        """False if the environment ignores them, which saves five calls in each iteration."""
+        """Whether `iterate` calls `Environment.crash_point`. Setting it to False, for an
+        environment that ignores crash points, saves five calls in each iteration."""
         self._written_ticket = 0
         self._synced_ticket = 0
         self._wake_at: Nanos = NEVER
@@ -48,7 +49,8 @@ class Server:
         return self.iterate(self.environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX))
 
     def iterate(self, events: list[Event]) -> Nanos | None:
-        """Step the core with these events and carry out its actions; return as `run_once` does."""
+        """Step the core with these events and carry out its actions. Return the time at which to
+        run again if no event arrives before, or None."""
         environment = self.environment
         events = self.filter_events(events)
         self._mark("drained")
@@ -93,7 +95,8 @@ class Server:
         return events
 
     def attach_payloads(self, sends: Iterable[Send]) -> Iterable[Send]:
-        """Return the messages as they are sent, with payloads that the core only refers to."""
+        """Return the messages to send, with the data filled in that the core only refers to, such
+        as log entries. By default they are unchanged."""
         return sends
 
     def apply_ready(self, ready: Ready) -> None:

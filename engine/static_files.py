@@ -17,6 +17,6 @@ def read_static(package: str, *names: str) -> str:
 
 
 def fill(template: str, **parts: str) -> str:
-    """Replace each `@@NAME@@` by the part `name`, which must be escaped. Placeholders within a part
-    stay as they are."""
+    """Replace each `@@NAME@@` in a page's template by the keyword argument `name`. The caller must
+    have escaped the values. Placeholders inside the values are not replaced."""
     return re.sub("@@([A-Z]+)@@", lambda match: parts[match[1].lower()], template)

@@ -1,8 +1,10 @@
-"""Names of `typing` and `collections.abc` for the modules that a small job imports.
+"""Cheap substitutes for names of `typing` and `collections.abc`, for the modules that a small job
+imports.
 
 Importing `typing`, and with it `re` and `enum`, takes about as long as counting the words of eight
-books. Type checkers see the real names; at run time those of `typing` are placeholders for
-annotations. Those of `collections.abc` come from the module behind it, which Python has loaded.
+books. Type checkers see the real names. At run time the names of `typing` are placeholders that
+work only in annotations. Those of `collections.abc` come from `_collections_abc`, which Python has
+already loaded at start-up.
 """
 
 __all__ = [

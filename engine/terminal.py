@@ -1,4 +1,5 @@
-"""All output on stdout and stderr. Names and keys come from data, and must not control a terminal.
+"""All output on stdout and stderr. File names and keys may contain control characters, which must
+not reach a terminal unescaped.
 
 * A *message* is for a person. Its control characters are always escaped, since logs end up on a
   terminal too. It is wrapped only on a terminal, since scripts parse its lines.
@@ -19,7 +20,8 @@ if TYPE_CHECKING:
 
 DEFAULT_WIDTH = 80
 _LAYOUT = (*range(0x2028, 0x202F), *range(0x2066, 0x206A))
-"""Characters that end their line, or reorder the rest of it."""
+"""Unicode characters that end a line or change the direction of text, and so must be escaped like
+control characters."""
 _BEYOND_ASCII = (*range(0x7F, 0xA0), *_LAYOUT)
 _ESCAPES = {code: ascii(chr(code))[1:-1] for code in (*range(0x20), *_BEYOND_ASCII) if code != 9}
 _JSON_ESCAPES = {code: f"\\u{code:04x}" for code in _BEYOND_ASCII}
@@ -36,12 +38,13 @@ def printable(text: str, escapes: dict[int, str] = _ESCAPES) -> str:
 
 
 def printable_lines(text: str) -> str:
-    """Return a text like `printable`, but with its line ends."""
+    """Escape the control characters in a text as `printable` does, but keep its line ends."""
     return "\n".join(map(printable, text.split("\n")))
 
 
 def printable_json(text: str) -> str:
-    """Return JSON of the same value without the control characters that JSON allows in strings."""
+    """Replace the control characters that JSON allows unescaped in strings by JSON escapes. The
+    result is safe on a terminal, and decodes to the same value."""
     return printable(text, _JSON_ESCAPES)
 
 
@@ -77,14 +80,19 @@ def message_text(lines: Iterable[str], stream: TextIO | None) -> str:
 
 
 def print_lines(*lines: str, stderr: bool = False, flush: bool = False) -> None:
-    """Print a message in one write, since processes share their streams. A line end inside one of
-    the `lines` is escaped, so that a name cannot forge a line."""
+    """Print a message of one or more lines. It is a single write, so that it does not mix with the
+    output of other processes.
+
+    A line end inside one of the `lines` is escaped, so that a file name cannot forge a line of the
+    message.
+    """
     stream = sys.stderr if stderr else sys.stdout
     _write(stream, message_text(lines, stream), flush)
 
 
 def print_text(text: str, *, stderr: bool = False) -> None:
-    """Print a message that has its own layout in lines, such as a traceback."""
+    """Print a text of several lines, such as a traceback, with control characters escaped but
+    without wrapping."""
     print_lines(*map(Verbatim, text.removesuffix("\n").split("\n")), stderr=stderr)
 
 
@@ -99,8 +107,8 @@ def print_notice(text: str) -> None:
 
 
 def can_ask() -> bool:
-    """Return whether a user can answer a question: stdin is a terminal, and this process does not
-    run in its background."""
+    """Return whether a user can answer a question: stdin is a terminal, and this process runs in
+    its foreground."""
     try:
         return os.isatty(0) and os.tcgetpgrp(0) == os.getpgrp()
     except OSError:  # the terminal belongs to another session
@@ -125,8 +133,8 @@ def can_redraw() -> bool:
 
 
 def redraw_line(text: str) -> None:
-    """Replace the last line of stderr with as much of a text as fits. The last column stays free,
-    since some terminals wrap there."""
+    """Overwrite the current line of stderr with a text, cut to the terminal's width. The last
+    column stays free, since some terminals wrap there."""
     from engine.line_wrapping import truncate
 
     width = terminal_width(sys.stderr) or DEFAULT_WIDTH
@@ -144,13 +152,15 @@ def _write(stream: TextIO | None, text: str, flush: bool) -> None:
 
 
 def print_data(text: str, *, end: str = "\n", stderr: bool = False, flush: bool = False) -> None:
-    """Print text that a program may read, such as JSON."""
+    """Print text that a program may read, such as JSON. It is unchanged in a pipe or file; on a
+    terminal its control characters are escaped."""
     stream = sys.stderr if stderr else sys.stdout
     _write(stream, (printable_lines(text) if terminal_width(stream) else text) + end, flush)
 
 
 def data_writer(file: BinaryIO | None = None) -> Callable[[bytes], object]:
-    """Return the function that writes bytes to a file, by default to stdout."""
+    """Return a function that writes bytes to `file`, by default to stdout. If that is a terminal,
+    the function escapes control characters."""
     out = file or sys.stdout.buffer
     if not out.isatty():
         return out.write
@@ -179,15 +189,17 @@ def _octal(character: str) -> str:
 
 
 def quote_path(path: object) -> str:
-    """Return a path like `quote`, and with `./` if it would be taken for an option."""
+    """Quote a path for a shell, as `quote` does. A path that begins with `-` gets `./` in front, so
+    that it is not taken for an option."""
     return quote(f"./{path}" if str(path).startswith("-") else path)
 
 
 def command_line(words: Iterable[object]) -> str:
-    """Return the command that has these words."""
+    """Join words into a shell command, quoting each word as needed."""
     return " ".join(map(quote, words))
 
 
 def next_command(command: str) -> Verbatim:
-    """Return the line of stdout that suggests the next command. A script gets it without label."""
+    """Return a line for stdout that suggests the next command to run. On a terminal it begins with
+    "Next: "; in a pipe it is only the command."""
     return Verbatim(f"Next: {command}" if terminal_width(sys.stdout) else command)

@@ -1,4 +1,4 @@
-"""Waiting for a condition that signals nothing, such as the state of another process.
+"""Polling for conditions that cannot be waited for directly, such as the state of another process.
 
 This is the only module that sleeps. Where a descriptor or an event can signal the change, block on
 that instead.
@@ -29,7 +29,8 @@ def wait_until(condition: Callable[[], T], timeout: float | None, poll: float = 
 
 
 class Deadline:
-    """The steps of `wait_until`, for a loop that keeps state between its checks."""
+    """Timeout and poll interval for a hand-written polling loop. Use it instead of `wait_until` if
+    the loop keeps state between its checks."""
 
     def __init__(self, timeout: float | None, poll: float = POLL_SECONDS) -> None:
         self.timeout, self._poll, self._began = timeout, poll, time.monotonic()
@@ -47,5 +48,6 @@ class Deadline:
 
 
 def pause(seconds: float) -> None:
-    """Let time pass where that is the purpose: the duration of a fault, or a limit on a rate."""
+    """Sleep for `seconds`. Use it only where the delay itself is the purpose, as for the duration
+    of a fault or a rate limit, and never to wait for a condition."""
     time.sleep(seconds)

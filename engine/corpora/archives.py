@@ -1,7 +1,8 @@
-"""Reads the texts in an archive into memory; names in the archive never determine a path on disk.
+"""Safe reading of the texts in a tar or zip archive into memory. Names in the archive never
+determine a path on disk.
 
-An archive with anything but plain files and folders with plain relative names is refused as a
-whole, and so is one that is larger than texts can be.
+An archive is refused as a whole if it has anything but plain files and folders with plain relative
+names, or if it exceeds the limits on size and number of members.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ DAMAGED = (OSError, EOFError, RuntimeError)
 
 
 class UnsafeArchive(Exception):
-    """The archive cannot be read, or has content that no archive of texts has."""
+    """The archive cannot be read, is too large, or contains something suspicious, such as a link or
+    a path outside its folder."""
 
 
 def is_archive(name: str) -> bool:
@@ -28,8 +30,8 @@ def is_archive(name: str) -> bool:
 
 
 def read(data: bytes, name: str, folder: str = "") -> dict[str, bytes]:
-    """Return the `.txt` files by base name: those directly in `folder`, or all. Raises
-    UnsafeArchive."""
+    """Return the content of the `.txt` files in an archive, by base name. With `folder`, return
+    only those directly in that folder of the archive. Raises UnsafeArchive."""
     import lzma
     import tarfile
     import zipfile
@@ -52,7 +54,8 @@ def read(data: bytes, name: str, folder: str = "") -> dict[str, bytes]:
 
 
 class _Bounds:
-    """Checks each member before its bytes are unpacked."""
+    """Checker of an archive's members: it refuses an unsafe path or an excessive size before the
+    member is unpacked."""
 
     members, total = 0, 0
 

@@ -26,7 +26,8 @@ class Digest(NamedTuple):
 
 
 class Text(NamedTuple):
-    """A book. `opening` has phrases of its first page; `ebook` is its Project Gutenberg number."""
+    """A book in the catalogue. `opening` has phrases that its first page must contain, and `ebook`
+    is its Project Gutenberg number."""
 
     set: str
     name: str
@@ -39,7 +40,8 @@ class Text(NamedTuple):
 
 
 class Edition(NamedTuple):
-    """A published form of a whole set. `exact`: the digest of every text is known."""
+    """One published version of a whole set of books, such as Project Gutenberg's or the npm
+    package's. `exact` is true if the catalogue has the digest of every text in it."""
 
     name: str
     set: str

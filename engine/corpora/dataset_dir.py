@@ -44,7 +44,8 @@ def read_manifest(folder: str) -> dict[str, Any] | None:
 
 
 def manifest_files(manifest: dict[str, Any] | None) -> set[str]:
-    """Return the files that a manifest lists; only plain names."""
+    """Return the names of the files that a manifest lists. Entries that are not plain file names,
+    such as paths, are ignored."""
     files = (manifest or {}).get("files")
     entries = files if isinstance(files, list) else []
     names = {entry.get("name") for entry in entries if isinstance(entry, dict)}
@@ -56,7 +57,8 @@ def manifest_files(manifest: dict[str, Any] | None) -> set[str]:
 
 
 def unknown_files(folder: str, known: set[str]) -> list[str]:
-    """Return the other files in the folder that a job would read too."""
+    """Return the files in the folder that are not in `known`, but that a job over the folder would
+    read."""
     try:
         present = os.listdir(folder)
     except FileNotFoundError:
@@ -100,8 +102,8 @@ def install(staging: str, folder: str, manifest: dict[str, Any]) -> None:
 
 
 def _rename_whole(staging: str, folder: str) -> bool:
-    """Rename the whole directory. Returns False if another program has created the folder
-    meanwhile."""
+    """Rename the staging directory to `folder`. Return False if another program has created that
+    folder meanwhile."""
     mask = os.umask(0)
     os.umask(mask)
     os.chmod(staging, 0o777 & ~mask)

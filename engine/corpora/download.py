@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 CONNECT_SECONDS = 3.0
 """Timeout of a connection to one address."""
 REACH_SECONDS = 7.0
-"""Timeout of the name lookup and all addresses together. Resolvers try a second server after 5."""
+"""Timeout for the name lookup and the connection attempts to all addresses together. It exceeds the
+5 seconds after which resolvers try their second server."""
 READ_SECONDS = 20.0
 """Timeout of each read, once connected."""
 AGENT = f"engine-data-fetch/{__version__} (a few texts, one request after another)"
@@ -66,7 +67,8 @@ def get(url: str, *, limit: int) -> bytes:
 
 
 def _read_body(response: HTTPResponse, limit: int, display_url: str) -> bytes:
-    """Return the body. `read` with a size does not compare it with Content-Length itself."""
+    """Return the body of a response. Raises SourceUnavailable if it exceeds `limit` or is shorter
+    than its Content-Length, which `read(size)` does not check by itself."""
     length = response.length or 0
     body = response.read(limit + 1) if length <= limit else b""
     if max(length, len(body)) > limit:
@@ -79,10 +81,10 @@ def _read_body(response: HTTPResponse, limit: int, display_url: str) -> bytes:
 
 
 class PoliteClient:
-    """Requests to a website by its rules for programs: robots.txt, and a pause between requests."""
+    """HTTP client for one website that obeys the site's robots.txt, and pauses between requests."""
 
     def __init__(self, site: str, pause: float) -> None:
-        """Read robots.txt of `site` (scheme and host). Raises Unavailable."""
+        """Read the robots.txt of `site` (scheme and host). Raises SourceUnavailable."""
         from urllib.robotparser import RobotFileParser
 
         self.pause = pause
@@ -96,7 +98,8 @@ class PoliteClient:
         self.pause = max(pause, float(self._rules.crawl_delay(AGENT) or 0))
 
     def get(self, url: str, *, limit: int) -> bytes:
-        """Return the body of `url` after the pause. Raises Missing and Unavailable."""
+        """Wait for the pause between requests, then return the body of `url`. Raises Missing if
+        there is no such file, and SourceUnavailable for other failures."""
         if not self._rules.can_fetch(AGENT, url):
             display_url = without_credentials(url)
             raise SourceUnavailable(f"{display_url}: the site's robots.txt excludes programs")
@@ -110,7 +113,8 @@ class PoliteClient:
 
 
 def _connect_in_time(connect: Callable[[], None]) -> None:
-    """Call `connect` in a thread, because a name lookup has no timeout. Raises OSError."""
+    """Call `connect`, and give up after `REACH_SECONDS`. It runs in a thread, because a name lookup
+    has no timeout of its own. Raises OSError."""
     import queue
     import threading
 

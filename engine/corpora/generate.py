@@ -34,15 +34,20 @@ Progress = Callable[[str], None]
 
 
 class Counts(NamedTuple):
-    """Number of different words, and SHA-256 of the sorted lines `word count`."""
+    """Summary of a text's word counts: the number of different words, and the SHA-256 of the sorted
+    lines `word count`."""
 
     distinct: int
     sha256: str
 
 
 class Generated(NamedTuple):
-    """Result of `generate`. `exact` distinguishes The from the, `folded` does not. `already`: the
-    folder held this text before, and nothing was done."""
+    """Result of `generate`.
+
+    `exact` summarizes the word counts with "The" and "the" as different words, and `folded` with
+    case ignored. `already` is true if the folder held this text before, so that nothing was
+    written.
+    """
 
     to: str
     files: list[dict[str, Any]]
@@ -213,7 +218,7 @@ def _has_capitals(arguments: dict[str, Any]) -> bool:
 
 
 def make_generator(arguments: dict[str, Any]) -> Any:
-    """Return the kernel's generator for these arguments (as `generate` fills them in). Raises
+    """Return the compiled text generator for `arguments`, which come from `text_arguments`. Raises
     UsageError."""
     from engine.kernels.text_generator import TextGenerator
 
@@ -244,7 +249,8 @@ def make_generator(arguments: dict[str, Any]) -> Any:
 def _write_files(
     staging: str, arguments: dict[str, Any], generator: Any, progress: Progress
 ) -> list[dict[str, Any]]:
-    """Write all files: one thread writes what the other has generated, both without the GIL."""
+    """Write all text files, and return their entries for the manifest. One thread generates text
+    while another writes it, both without the GIL."""
     from concurrent.futures import ThreadPoolExecutor
 
     size, count = arguments["size"], arguments["files"]
@@ -288,8 +294,11 @@ def _append(file: FileIO, data: memoryview, crc: int) -> int:
 
 
 def _count(generator: Any, file: BinaryIO | None = None) -> Counts:
-    """Write the sorted lines `word count` to a file; without one, return the counts with capitals
-    folded."""
+    """Return the summary of the generated word counts.
+
+    With `file`, the counts are case-sensitive, and are also written to it as sorted lines `word
+    count`. Without it, case is ignored.
+    """
     import hashlib
 
     digest, folded = hashlib.sha256(), file is None

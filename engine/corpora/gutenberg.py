@@ -14,7 +14,8 @@ from engine.corpora.catalogue import Text
 
 FILE = "pg{ebook}.txt"
 LAYOUTS = ("cache/epub/{ebook}/" + FILE, "{ebook}/" + FILE)
-"""The path of a book in a whole mirror, and in a mirror of the folder `cache/epub` alone."""
+"""The possible paths of a book: in a mirror of all of Project Gutenberg, and in a mirror of only
+its folder `cache/epub`."""
 START = re.compile(rb"\*\*\* ?START OF TH(E|IS) PROJECT GUTENBERG", re.IGNORECASE)
 END = re.compile(rb"\*\*\* ?END OF TH(E|IS) PROJECT GUTENBERG", re.IGNORECASE)
 

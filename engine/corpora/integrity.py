@@ -24,7 +24,8 @@ def strongest_hashes(integrity: str) -> tuple[str, frozenset[str]]:
 
 
 def compute(data: bytes, algorithm: str) -> str:
-    """Return the integrity value of `data` with one hash."""
+    """Hash `data` with `algorithm`, and return the result as an integrity value, such as
+    `sha512-BASE64`."""
     import base64
     import hashlib
 
@@ -43,9 +44,10 @@ def from_shasum(shasum: str) -> str:
 
 
 def mismatch(data: bytes, integrity: str) -> str:
-    """Return the integrity value that `data` has instead, or "" if it matches.
+    """Check `data` against an integrity value. Return "" if it matches, and otherwise the integrity
+    value that `data` really has.
 
-    A value without a known algorithm matches nothing.
+    A value without a known algorithm never matches.
     """
     algorithm, hashes = strongest_hashes(integrity)
     found = compute(data, algorithm or ALGORITHMS[0])

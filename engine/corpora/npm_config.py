@@ -1,8 +1,8 @@
-"""The registry that npm's configuration names, and calls of the program npm.
+"""Reading npm's configuration to find its package registry, and running the program npm.
 
-engine knows no registry of its own. The settings are read in npm's order: environment, project,
-user, global. That works without npm; if it is installed, it resolves the global file, its built-in
-file and its default itself.
+engine has no registry address of its own. The settings are read in npm's order: environment,
+project, user, global. That works even if npm is not installed. If it is, npm itself is asked for
+the last levels: its global file, its built-in file and its default.
 """
 
 from __future__ import annotations
@@ -14,15 +14,18 @@ from collections.abc import Iterator
 NPM_SECONDS = 60
 NPMRC_BYTES_MAX = 1 << 20
 USUAL_GLOBAL_FILES = ("/usr/local/etc/npmrc", "/etc/npmrc")
-"""The global files that are read if npm is not there to locate its own."""
+"""The usual places of npm's global configuration file. They are read if npm is not installed, and
+so cannot be asked."""
 VARIABLE_PREFIX = "npm_config_"
 
 Settings = dict[str, tuple[str, str]]
-"""Values by key, each with the variable or file that sets it."""
+"""npm's settings by key. Each is a pair of the value and the environment variable or file that sets
+it."""
 
 
 def registry() -> tuple[str, str]:
-    """Return the registry's URL without a final slash, and where it is set; ("", "") if nowhere."""
+    """Return the URL of npm's configured registry, without a final slash, and the variable or file
+    that sets it. Return ("", "") if none is configured."""
     for settings in _levels():
         if "registry" in settings:
             url, place = settings["registry"]
@@ -31,7 +34,8 @@ def registry() -> tuple[str, str]:
 
 
 def _levels() -> Iterator[Settings]:
-    """Yield the settings of each level, strongest first. A level may move the later files."""
+    """Yield npm's settings level by level, highest priority first. A level can change where the
+    files of later levels are, by `userconfig`, `globalconfig` or `prefix`."""
     yield (known := _environment())
     yield (project := _read(_project_file()))
     known = project | known
@@ -49,7 +53,8 @@ def _levels() -> Iterator[Settings]:
 
 
 def _environment() -> Settings:
-    """Return the settings of the environment. Sorting lets lower-case names win, as in npm."""
+    """Return npm's settings from the `npm_config_*` environment variables. As in npm, a lower-case
+    name wins over an upper-case one."""
     return {
         name.lower().removeprefix(VARIABLE_PREFIX): (value, name)
         for name, value in sorted(os.environ.items())

@@ -24,11 +24,12 @@ from engine.errors import ConnectionFailed, NotFoundError, RefusedError
 TEXT_BYTES_MAX = archives.MEMBER_BYTES_MAX
 UNKNOWN = "unknown"
 PAUSE_SECONDS = 2.0
-"""The pause between two requests that Project Gutenberg's policy for robots shows."""
+"""Pause between two requests to Project Gutenberg, as in its policy for robots."""
 
 
 class TextFile(NamedTuple):
-    """A text ready to be installed. `published`: digest at the source, if it was transcoded."""
+    """A verified text, ready to be installed. If it was converted to UTF-8, `published` is the
+    digest of the original bytes."""
 
     name: str
     data: bytes
@@ -37,7 +38,7 @@ class TextFile(NamedTuple):
 
 
 class TextSet(NamedTuple):
-    """A whole set from one source."""
+    """A complete, verified set of texts from one source, held in memory."""
 
     source: str
     origin: str
@@ -52,7 +53,8 @@ def digest(data: bytes) -> str:
 
 
 def verified_file(name: str, data: bytes, expected: Digest) -> TextFile | None:
-    """Return the text as it is installed, or None if it is not the expected one."""
+    """Check `data` against its expected digest, and return it as a `TextFile`, converted to UTF-8
+    if necessary. Return None if the digest does not match."""
     found = digest(data)
     if found == expected.sha256:
         return TextFile(name, data, found)
@@ -95,7 +97,9 @@ def from_mirror(
 def _read_mirror(
     mirror: str, catalogue: Catalogue, pause: float
 ) -> tuple[dict[str, bytes], dict[str, bytes]]:
-    """Return the texts that have the catalogue's names and, if there are none, the ebooks."""
+    """Read a mirror, and return two dicts of texts by name. The first has the files that carry the
+    catalogue's names. Only if there are none, the second has the books found under Project
+    Gutenberg's names."""
     wanted = {text.name for text in catalogue.texts}
     if "://" in mirror and not archives.is_archive(mirror.partition("?")[0]):
         base = mirror.rstrip("/")
@@ -122,7 +126,8 @@ def _read_archive(mirror: str) -> dict[str, bytes]:
 
 
 def _read_site(base: str, catalogue: Catalogue) -> dict[str, bytes]:
-    """Return the first set whose first text the site has, with one request after another."""
+    """Download a set of texts from the site at `base`, one after another. The set is the first one
+    in the catalogue whose first text the site has; the result is empty if there is none."""
     for edition in catalogue.exact_editions():
         names = sorted(catalogue.of_set(edition.set))
         try:
@@ -204,7 +209,8 @@ def _verify_mirror(
 def _match_edition(
     texts: dict[str, Text], found: dict[str, bytes], edition: Edition
 ) -> tuple[tuple[TextFile, ...], list[str]]:
-    """Return the texts of this edition, and the names of those that do not match."""
+    """Verify texts against the digests of an edition. Return those that match, and the names of
+    those that do not."""
     files, mismatched = [], []
     for name, text in texts.items():
         file = verified_file(name, found[name], text.digests[edition.name])

@@ -33,8 +33,11 @@ Slot = tuple[int, int, int, int]
 
 
 class Preset(NamedTuple):
-    """A kind of text. `heaps` is K of the default vocabulary; None uses a share of the size
-    instead."""
+    """Statistical parameters of one kind of generated text.
+
+    `heaps` is the constant K of Heaps' law, from which the default size of the vocabulary follows.
+    If it is None, the vocabulary is proportional to the size of the text, up to a limit.
+    """
 
     exponent: str
     shift: str
@@ -56,8 +59,12 @@ class Script(NamedTuple):
 
 
 def _length_bounds(low: str, high: str) -> tuple[tuple[int, int], ...]:
-    """Return the bounds of word lengths by octave of rank; the last ones hold for all later
-    octaves."""
+    """Return the (shortest, longest) word length for each octave of word ranks, that is, for each
+    doubling of the rank.
+
+    `low` and `high` have one base-36 digit for each octave. Their last digits apply to all later
+    octaves.
+    """
     bounds = [(int(a, 36), int(b, 36)) for a, b in zip(low, high, strict=True)]
     return tuple(bounds + [bounds[-1]] * (OCTAVES - len(bounds)))
 
@@ -84,9 +91,11 @@ PRESETS = {
 
 CARDINAL_WORDS = 5_000_000
 CARDINAL_BYTES_PER_WORD = 40
-"""Below 200 MB the vocabulary of `cardinal` shrinks with the size: one word in 40 bytes."""
+"""Bytes of text for each different word in the preset `cardinal`. Its vocabulary thus reaches the
+maximum, `CARDINAL_WORDS`, at 200 MB."""
 BYTES_PER_TOKEN = 6
-"""Estimate that converts a size into the n of Heaps' law; a text's own mean differs a little."""
+"""Estimated bytes per word with its separator, for converting a text's size into its number of
+words. The real mean differs a little."""
 
 _SPACES = ((" ", 212, False), (", ", 20, False))
 _ENDINGS = ((". ", 12, True), (".\n\n", 1, True), ("? ", 1, True), ("! ", 1, True))
@@ -127,8 +136,11 @@ def vocabulary_size(preset: Preset, size: int) -> int:
 
 
 def rank_table(words: int, exponent: str, shift: str) -> list[Slot]:
-    """Return the alias table of Zipf–Mandelbrot: (first rank from 0, ranks, threshold / 2^32,
-    other)."""
+    """Return the alias table for drawing word ranks from the Zipf–Mandelbrot distribution.
+
+    Each slot is (first rank, counted from 0; number of ranks; threshold out of 2^32; index of the
+    alternative slot).
+    """
     from decimal import Context, Decimal
 
     context = Context(prec=20)
@@ -147,7 +159,8 @@ def rank_table(words: int, exponent: str, shift: str) -> list[Slot]:
 
 
 def _rank_spans(words: int) -> list[tuple[int, int]]:
-    """Return (first, width) of the runs of ranks that share a slot."""
+    """Return (first rank, number of ranks) for each group of word ranks that shares one slot of the
+    alias table."""
     spans = [(rank, 1) for rank in range(min(words, EXACT_RANKS))]
     first = EXACT_RANKS
     while first < words:
@@ -173,10 +186,11 @@ def alias_table(weights: list[int]) -> list[tuple[int, int]]:
 
 
 def vocabulary_growth(words: int, size: int, beta: str) -> list[tuple[int, int]]:
-    """Return knots of Heaps' law by position: (byte, words introduced by then). All words are
-    introduced at 63/64 of `size`.
+    """Return the schedule on which new words enter the text, following Heaps' law, as points (byte
+    position, words introduced by then).
 
-    Knots lie on a cubic scale, dense where the law is steep. Between them it is linear.
+    All words are introduced by 63/64 of `size`. The points lie on a cubic scale, so that they are
+    dense where the curve is steep. The generator interpolates linearly between them.
     """
     from decimal import Context, Decimal
 
@@ -192,14 +206,16 @@ def vocabulary_growth(words: int, size: int, beta: str) -> list[tuple[int, int]]
 
 
 def separators(script: Script) -> list[tuple[bytes, bool]]:
-    """Return the 256 equally likely separators between two words."""
+    """Return a table of 256 separators from which the text between two words is drawn uniformly.
+    Each is (bytes, whether it ends a sentence)."""
     texts = [(text.encode(), ends) for text, times, ends in script.separators for _ in range(times)]
     assert len(texts) == 256, f"{len(texts)} separators, 256 wanted"
     return texts
 
 
 def word_lengths(preset: Preset, script: Script) -> list[tuple[int, int]]:
-    """Return the preset's bounds, limited so that words of this script fit `WORD_BYTES_MAX`."""
+    """Return the preset's (shortest, longest) word lengths in letters, capped so that a word in
+    this script fits in `WORD_BYTES_MAX` bytes."""
     letter_bytes = max(len(letter.encode()) for letter in script.letters + script.accents)
     letters_max = WORD_BYTES_MAX // letter_bytes
     letters_max = letters_max if len(script.letters[0].encode()) > 1 else WORD_BYTES_MAX - 1
@@ -207,6 +223,7 @@ def word_lengths(preset: Preset, script: Script) -> list[tuple[int, int]]:
 
 
 def letter_table(script: Script) -> bytes:
-    """Return 256 indexes of letters, as frequent as in `weighted_letters`."""
+    """Return a table of 256 indexes into the script's letters, from which letters are drawn. Each
+    letter occurs about as often as in `weighted_letters`."""
     common = script.weighted_letters
     return bytes(script.letters.index(common[i * len(common) // 256]) for i in range(256))

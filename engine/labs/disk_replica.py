@@ -1,9 +1,11 @@
-"""Replica that survives the loss of its disk, and uses little of it (`engine disk serve`).
+"""Replica that survives the loss of its disk, and uses little disk space (`engine disk serve`).
 
-Every file of a replica is in its own folder. The group is started once with empty folders; later a
-replica with an empty folder has lost its disk, and `engine.replica.disk_recovery` brings it back.
-Overwritten values leave the disk soon: the log has small segments, there is a single snapshot, and
-the history of events is short.
+This is the `diskv` lab of MIT's 6.824.
+
+Each replica keeps all its files in its own folder. The group is started once with empty folders. If
+a replica later starts with an empty folder, it has lost its disk, and
+`engine.replica.disk_recovery` brings it back. Overwritten values leave the disk soon: the log has
+small segments, there is a single snapshot, and the history of events is short.
 """
 
 from __future__ import annotations
@@ -31,8 +33,12 @@ GROUP_SHIFT = 8
 
 
 class DiskReplica(Record):
-    """Start parameters: `replicas` are the client endpoints of the whole group, always in the same
-    order, and `position` is that of this one. Without `restart` the group is new."""
+    """Settings for starting a replica with `serve_disk_replica`.
+
+    `replicas` are the client endpoints of the whole group, always in the same order, and `position`
+    is this replica's index among them. `restart` is false only when the group is started for the
+    first time.
+    """
 
     folder: str
     replicas: tuple[str, ...]
@@ -46,12 +52,14 @@ class DiskReplica(Record):
 
 
 def peers_endpoint(client: str) -> str:
-    """Return the endpoint for replicas that belongs to a client endpoint. Raises UsageError."""
+    """Return the endpoint at which a replica listens for other replicas: its client endpoint with
+    `.peers` appended (ipc), or with the next port (tcp). Raises UsageError."""
     return _related_endpoint(client, ".peers", 1)
 
 
 def admin_endpoint(client: str) -> str:
-    """Return the endpoint for operators that belongs to a client endpoint. Raises UsageError."""
+    """Return the endpoint at which a replica listens for operators: its client endpoint with
+    `.admin` appended (ipc), or with the port + 2 (tcp). Raises UsageError."""
     return _related_endpoint(client, ".admin", 2)
 
 
@@ -106,7 +114,9 @@ def serve_disk_replica(replica: DiskReplica) -> None:
 
 
 def founder_id(group: GroupIdentity | None, position: int) -> int:
-    """Return the ID of a founding member. Clients know several groups, so no two share an ID."""
+    """Return the member ID of the group's initial replica at this position. The ID includes the
+    group's number, because clients talk to several groups and so need IDs that are unique across
+    them."""
     return (group.group << GROUP_SHIFT if group is not None else 0) + position + 1
 
 

@@ -27,10 +27,11 @@ Operation = TypeVar("Operation", bound=_OfClient)
 
 
 class ReplicationQueue(Generic[Operation]):
-    """Unacknowledged operations in order. `size_of` returns the size of an operation in bytes.
+    """Queue of the operations that the backup has not acknowledged yet, in order. `size_of` returns
+    the size of an operation in bytes.
 
-    Invariant: the first `_sent_count` waiting operations were sent to the backup since the last
-    `resend_all`; each operation has one link in `_reply_links`, by its client.
+    Invariants: the first `_sent_count` operations were sent to the backup since the last
+    `resend_all`. `_reply_links` has, for the client of each operation, the link to answer on.
     """
 
     def __init__(self, retry_interval: Nanos, size_of: Callable[[Operation], int]) -> None:
@@ -49,14 +50,15 @@ class ReplicationQueue(Generic[Operation]):
         return self._retry_at if self._waiting else None
 
     def add(self, operation: Operation, link: Link) -> None:
-        """Append an operation, to be answered over `link`. If the client's
-        operation is queued already, only the link is updated."""
+        """Append an operation, to be answered over `link`. If an operation of this client is queued
+        already, only the link is updated."""
         if operation.client not in self._reply_links:
             self._waiting.append(operation)
         self._reply_links[operation.client] = link
 
     def resend_all(self) -> None:
-        """Send all operations again: earlier messages were lost, or went to another backup."""
+        """Mark all waiting operations as unsent, because earlier messages were lost or went to
+        another backup."""
         self._sent_count = 0
 
     def batches_to_send(self, now: Nanos) -> list[tuple[int, tuple[Operation, ...]]]:
@@ -75,8 +77,8 @@ class ReplicationQueue(Generic[Operation]):
         return batches
 
     def pop_acknowledged(self, count: int) -> list[tuple[Operation, Link]]:
-        """Remove and return the first `count` operations (or all), which are acknowledged or were
-        dropped."""
+        """Remove the first `count` operations, or all if there are fewer, and return each with the
+        link to its client. Callers also use this to drop operations that they will reject."""
         acknowledged, self._waiting = self._waiting[:count], self._waiting[count:]
         self._sent_count = max(0, self._sent_count - len(acknowledged))
         if not self._waiting:

@@ -28,7 +28,8 @@ Answer = TypeVar("Answer")
 
 
 class RequestIds:
-    """Client side: (client, sequence) of its requests, starting with a random `client`."""
+    """Generator of one client's request IDs, which are pairs (client ID, sequence number). The
+    initial `client` must be random."""
 
     def __init__(self, client: int) -> None:
         self.client = client
@@ -36,8 +37,8 @@ class RequestIds:
         self._outstanding = False
 
     def next(self) -> tuple[int, int]:
-        """Return the ID of a new request. If the last one was not answered, a new client ID
-        begins."""
+        """Return the ID for a new request. If the previous request was never answered, continue
+        under a new client ID, because the server may still execute that request."""
         if self._outstanding:
             self.client, self._sequence = self.client + 1, 0
         self._sequence, self._outstanding = self._sequence + 1, True
@@ -52,9 +53,10 @@ NEW, REPEATED, STALE, EXPIRED = "new", "repeated", "late", "forgotten"
 
 
 class SessionTable(Generic[Answer]):
-    """Server side: detects a duplicate request by the last answer of each client.
+    """Server-side table of each client's last sequence number and answer, with which duplicate
+    requests are detected.
 
-    Equal histories of `record` give equal tables.
+    It is deterministic: the same sequence of `record` calls gives the same table.
     """
 
     def __init__(self, clients_max: int = CLIENTS_MAX) -> None:

@@ -10,9 +10,9 @@ from engine.mapreduce.job import Pair
 from engine.waiting import pause
 
 BYTES_PER_SECOND = SPLIT_BYTES_MIN
-"""Speed of a worker: one task per second, so that the progress is steady."""
+"""Speed at which a worker reads its input: one task per second, so that the progress is steady."""
 STEP_BYTES = 4096
-"""Input between two pauses."""
+"""Bytes of input that a worker reads between two sleeps."""
 
 
 class SlowWordCount(WordCount):

@@ -18,7 +18,8 @@ REPLICAS = 3
 MAJORITY = REPLICAS // 2 + 1
 POLL_SECONDS = 0.2
 FLAGS = ("--timing", "labs", "--segment-bytes", str(1 << 20), "--snapshot-bytes", str(4 << 20))
-"""Elections that are slow enough to watch, and small files."""
+"""Flags for the playground's replicas. They make elections slow enough to watch, and keep the files
+small."""
 
 SIGNALS = {
     "kill": (signal.SIGKILL,),
@@ -26,7 +27,7 @@ SIGNALS = {
     "continue": (signal.SIGCONT,),
     "restart": (signal.SIGTERM, signal.SIGCONT),
 }
-"""Signals of each action, for replicas and workers."""
+"""The signals that each action on the page sends to a replica or a worker."""
 ALLOWED_ACTIONS = {RUNNING: ("kill", "pause", "restart"), PAUSED: ("kill", "continue", "restart")}
 _DONE = {"kill": "Killed", "pause": "Paused", "continue": "Continued", "restart": "Restarted"}
 
@@ -43,8 +44,10 @@ def signal_process(action: str, name: str, pid: int) -> str:
 
 
 class Replicas(Closeable):
-    """Store of three replicas in a folder, which becomes the working directory. A replica that
-    ends stays down until it is restarted. Thread-safe, but only the main thread may call `check`.
+    """The three replica processes of the playground's store.
+
+    Their `folder` becomes the working directory. A replica that ends stays down until the user
+    restarts it. Methods are thread-safe, but only the main thread may call `check`.
     """
 
     def __init__(self, folder: str, log: Callable[[str], None]) -> None:
@@ -62,7 +65,8 @@ class Replicas(Closeable):
             self._supervisor.close()
 
     def check(self) -> None:
-        """Reap the replicas that have ended, and start those that are due."""
+        """Reap the replica processes that have ended, and start those that are waiting for a start
+        or a restart."""
         with self._lock:
             for number in sorted(self._restarting):
                 if (child := self._supervisor.children[number]).has_stopped:
@@ -71,11 +75,13 @@ class Replicas(Closeable):
             self._supervisor.check()
 
     def has_started(self) -> bool:
-        """Return whether the first leader is elected. Raises EngineError if there will be none."""
+        """Return whether the first leader has been elected. Raises EngineError if the store has
+        failed to start."""
         return self._start.has_leader()
 
     def poll_until(self, stopped: Event) -> None:
-        """Fetch the status of all replicas again and again."""
+        """Poll the status of all replicas, and log each newly elected leader, until `stopped` is
+        set."""
         with StatusPoller() as poller:
             while not stopped.is_set():
                 self._status = status = poller.poll({"": self.folder})[""]
@@ -85,8 +91,8 @@ class Replicas(Closeable):
                 stopped.wait(POLL_SECONDS)
 
     def act(self, action: str, number: int | None) -> str:
-        """Apply an action to a replica, or to the leader if `number` is None, and return a sentence
-        about it. Raises RefusedError."""
+        """Kill, pause, continue or restart the replica `number`, or the leader if `number` is None.
+        Return a sentence for the page's log. Raises RefusedError."""
         with self._lock:
             name = f"replica {number}"
             if number is None:
@@ -107,7 +113,8 @@ class Replicas(Closeable):
             return sentence
 
     def as_json(self) -> dict[str, Any]:
-        """Return the replicas, the leader, and why the store is not healthy, or ""."""
+        """Return the store's state for the page: the replicas, the leader, and under "problem" why
+        the store is not healthy ("" if it is)."""
         with self._lock:
             pids = {number: child.pid for number, child in self._supervisor.children.items()}
             states = {number: process_state(pid) for number, pid in pids.items()}

@@ -1,8 +1,8 @@
 """Word count of the playground: runs the job round after round, and checks each output.
 
-A round is one `engine mr run --status`, whose status page has the progress and the workers. The
-output of the last finished round is compared with that of the undisturbed run until the next round
-replaces it, so a later change of its files is found as well.
+A round is one `engine mr run --status`, whose status page reports the progress and the workers. The
+output of the last finished round is compared with that of a run without faults. The comparison is
+repeated until the next round ends, so a later change to the files is found as well.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class JobProcess:
                 preexec_fn=guard_before_exec(),  # on macOS it ends with the process group
             )
         self.port = 0
-        """Port of the job's status page, once it is known."""
+        """Port of the job's status page, or 0 until the job has printed it."""
 
     def fetch_status(self) -> dict[str, Any] | None:
         """Return the status of the job, or None if its page does not answer."""
@@ -86,8 +86,11 @@ class JobProcess:
 
 
 class Rounds:
-    """Repeated word count in a folder. Thread-safe, but only the main thread may call `prepare` and
-    `check`. A worker's number is its place on the page, which its replacement takes over."""
+    """Runs the playground's word count repeatedly in a folder, and checks each output.
+
+    Methods are thread-safe, but only the main thread may call `prepare` and `check`. Workers are
+    numbered by their slot on the page; a replacement takes over the slot of the worker that ended.
+    """
 
     def __init__(self, folder: str, round_seconds: int, log: Callable[[str], None]) -> None:
         self._folder, self._log, self._lock = Path(folder), log, RLock()
@@ -100,7 +103,7 @@ class Rounds:
         self._reference: dict[str, bytes] = {}
         self._text: dict[str, int] = {}
         self._finished: tuple[Path, dict[str, Any]] | None = None
-        """Output and history entry of the last round that has an output."""
+        """The output folder and the history entry of the last round that succeeded."""
         self._history: list[dict[str, Any]] = []
         self._compared = 0
         self._differences: dict[int, str] = {}
@@ -169,7 +172,8 @@ class Rounds:
             self._log(f"The check found a loss. {sentence}")
 
     def poll_until(self, stopped: Event) -> None:
-        """Fetch the status of the job and compare the last output, again and again."""
+        """Poll the status of the running job, and check the last output again each time, until
+        `stopped` is set."""
         while not stopped.wait(POLL_SECONDS):
             job = self._job
             status = job.fetch_status() if job is not None else None
@@ -180,7 +184,8 @@ class Rounds:
                 self._compare()
 
     def _place_workers(self, alive: list[int]) -> None:
-        """Give each new worker the place of one that has ended."""
+        """Give each new worker process a slot on the page that is empty or whose worker has
+        ended."""
         new = [pid for pid in alive if pid and pid not in self._pids]
         free = [place for place, pid in enumerate(self._pids) if not pid or pid not in alive]
         for place, pid in zip(free, new, strict=False):
@@ -191,12 +196,14 @@ class Rounds:
     # --- actions ---------------------------------------------------------------------------------
 
     def act(self, action: str, number: int) -> str:
-        """Apply an action to a worker, and return a sentence about it. Raises RefusedError."""
+        """Kill, pause, continue or restart the worker `number`. Return a sentence for the page's
+        log. Raises RefusedError."""
         with self._lock:
             return signal_process(action, f"worker {number}", self._pids[number - 1])
 
     def plant_loss(self) -> str:
-        """Alter the output of the last round, or of the first one as soon as it exists."""
+        """Corrupt one count in the last round's output, to show that the check notices. If there is
+        no output yet, do so when the first round ends. Return a sentence for the page's log."""
         with self._lock:
             if self._finished is None:
                 self._is_loss_pending = True
@@ -207,7 +214,8 @@ class Rounds:
                 raise RefusedError("The output is already damaged: repair it first.") from None
 
     def repair(self) -> int:
-        """Restore the last output and clear the differences; return their number."""
+        """Restore the correct counts in the last output, and forget the differences that were
+        found. Return how many rounds had differed."""
         with self._lock:
             if not self._differences or self._finished is None:
                 return 0
@@ -219,7 +227,8 @@ class Rounds:
             return number
 
     def as_json(self) -> dict[str, Any]:
-        """Return the progress, the workers, the results, and what disturbs the job, or ""."""
+        """Return the job's state for the page: progress, workers, results, and under "problem" what
+        currently disturbs the job ("" if nothing does)."""
         with self._lock:
             states = [process_state(pid) for pid in self._pids]
             workers = [

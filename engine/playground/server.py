@@ -1,9 +1,9 @@
 """Server of the playground: runs the store and the word count, and serves their page.
 
-The main thread starts all processes. Other threads write to the store, check the writes
-(`writes`), poll the replicas (`replicas`) and the job (`rounds`),
-and serve the page (`html`, `js`). A planted loss changes the store or the
-output files, never the state of a check.
+The main thread starts all processes. Other threads write to the store and check the writes
+(`writes`), poll the replicas (`replicas`) and the job (`rounds`), and serve the page. When the user
+plants a loss to test the checks, only the store or the output files are changed, never the state of
+a check.
 """
 
 from __future__ import annotations
@@ -155,8 +155,11 @@ def run_playground(
     round_seconds: int,
     announce: Callable[[Playground, str], None],
 ) -> None:
-    """Run the playground in a folder until `stop`, and call `announce` with the address of the page
-    once it is served. The caller's keeper ends the processes that remain. Raises EngineError."""
+    """Run the playground in a folder until `stop` is set. Raises EngineError.
+
+    `announce` is called with the address of the page once it is served. Job and worker processes
+    may be left afterwards, so run this under a `Keeper`, which ends them.
+    """
     try:
         with ExitStack() as resources:
             playground = Playground(folder, round_seconds)
@@ -187,7 +190,8 @@ def run_playground(
 def _start_threads(
     playground: Playground, server: HttpServer, resources: ExitStack
 ) -> SimpleQueue[Exception]:
-    """Start the threads, which stop with `resources`; return a queue of their exceptions."""
+    """Start the playground's background threads, which stop when `resources` is closed. Return a
+    queue that receives their exceptions."""
     stopped, failures = Event(), SimpleQueue[Exception]()
     cluster, ledger = playground.replicas.folder, playground.ledger
 

@@ -22,7 +22,8 @@ PREFIX = "writes/"
 WRITE_SECONDS = 0.1
 CHECK_SECONDS = 0.5
 CHECK_PAUSE_FACTOR = 20
-"""Least pause after a check, relative to its CPU time, which grows with the number of writes."""
+"""After checking the writes, pause at least this many times the CPU time that the check took.
+Checks get slower as the number of writes grows."""
 TIMEOUT_SECONDS = 3.0
 HISTORY_SECONDS = 60
 SAMPLES_MAX = 3
@@ -36,7 +37,8 @@ class WriteLedger:
         self._acknowledged: dict[str, str] = {}
         self._unknown: set[str] = set()
         self._lost: dict[str, str | None] = {}
-        """Value that a read returned for each lost write, even if a later read is correct."""
+        """For each key whose write was lost, the wrong value that a read returned, or None if the
+        key was missing. The entry stays even if a later read is correct."""
         self._compared = self._unknown_applied = 0
         self._compared_at: float | None = None
         self._per_second: Counter[int] = Counter()
@@ -118,7 +120,8 @@ def write_until(stopped: Event, cluster: str, ledger: WriteLedger) -> None:
 
 
 def check_until(stopped: Event, cluster: str, ledger: WriteLedger, repairing: Lock) -> None:
-    """Read all keys again and again, and compare them with the acknowledged writes."""
+    """Read all keys repeatedly, and compare them with the acknowledged writes, until `stopped` is
+    set."""
     with Store(cluster, timeout=TIMEOUT_SECONDS) as store:
 
         def read() -> dict[str, str]:

@@ -1,5 +1,7 @@
 """Named locks on a primary and a backup: the smallest service that survives a server's death.
 
+This is the `lockservice` lab of MIT's 6.824.
+
 `acquire` takes a lock if it is free, `release` frees it if it is held; neither waits, and any
 client may release. The *primary* and the *backup* are fixed when they are started. A client sends
 its requests to the primary. The primary orders the requests and forwards them, and an operation
@@ -19,9 +21,9 @@ What the lock service does not survive
   memory only.
 * A *partition*. A server can only detect silence, so when primary and backup cannot reach each
   other the primary continues alone, and clients that cannot reach it use the backup: both serve,
-  and a lock can have two holders. When the servers meet again both retire, but by then it has
-  happened. `engine sim locks --beyond partition` shows it. Deciding which server serves takes a
+  and a lock can have two holders. When the servers meet again both stop serving, but by then the
+  harm is done. `engine sim locks --beyond partition` shows it. Deciding which server serves takes a
   third party (`engine.labs.views`).
 * A server that is stopped for longer than the other's timeout looks dead. The other server refuses
-  its messages when it wakes, and it retires; so this alone is harmless.
+  its messages when it wakes, and it then stops serving; so this alone is harmless.
 """

@@ -15,11 +15,13 @@ from engine.runtime.blocking_client import CallRunner, Client, as_endpoints
 from engine.sansio import SECOND, Link, Nanos
 
 RESPONSE_TIMEOUT: Nanos = 6 * SECOND
-"""Fail over after this time without a response: three times the primary's timeout for a backup."""
+"""Time without a response after which a client switches to the other server. It is three times as
+long as the primary waits for its backup."""
 RECONNECT_TIMEOUT: Nanos = SECOND // 4
-"""Fail over after this time without a connection, if there was one."""
+"""Time after a lost connection at which a client switches to the other server."""
 CONNECT_TIMEOUT: Nanos = SECOND
-"""Fail over after this time if there never was a connection: ten times the start of a server."""
+"""Time after which a client switches to the other server if it could not connect at all. It is ten
+times as long as a server takes to start."""
 
 
 class ClientState:
@@ -53,8 +55,8 @@ class ClientState:
 
 
 class OperationCall(RetryingCall[bool]):
-    """A call of one operation: sent to the primary until that seems dead, and then to the
-    backup."""
+    """A client's call of one lock operation. It is sent to the primary until that seems dead, and
+    then to the backup."""
 
     def __init__(self, state: ClientState, operation: Operation, timeout: Nanos | None) -> None:
         super().__init__(timeout, state.connected)
@@ -128,11 +130,12 @@ class OperationCall(RetryingCall[bool]):
 
 
 class Locks(Client):
-    """A connection to a lock service; a context manager. Threads take turns.
+    """Client of a lock service, usable as a context manager. Calls from several threads run one at
+    a time.
 
-    `servers`: the primary's address, then the backup's. `timeout` in seconds, None for no limit.
-    Methods raise OutcomeUnknown (timeout, but it may have been executed), ConnectionFailed (no
-    server was reached, nothing was executed) or RefusedError.
+    `servers` has the primary's address, then the backup's. `timeout` is in seconds; None waits
+    without limit. Methods raise OutcomeUnknown (a timeout, after which the operation may have been
+    executed), ConnectionFailed (no server was reached, so nothing was executed) or RefusedError.
 
     After a server is killed, a call waits up to 1 s. It waits 2 s if the backup hangs, and 6 s if
     the primary does.

@@ -49,19 +49,20 @@ class Config(Record):
     role: str
     backup: str = ""
     failover_timeout: Nanos = 2 * SECOND
-    """Serve without the backup after this time without a response."""
+    """Time without a response from the backup after which the primary continues alone."""
     disconnect_grace: Nanos = SECOND // 4
-    """The same after a lost connection, which can be the backup's death or only a network error."""
+    """Time after a lost connection at which the primary continues without the backup. The loss may
+    mean that the backup has died, or only a network error."""
     retry_interval: Nanos = SECOND // 20
     """Time after which an unacknowledged message is sent again."""
 
 
 class LockServer:
-    """A lock server in one of the roles above.
+    """State machine of a lock server, in the role primary, backup, alone or retired.
 
-    Invariants: `applied_count` operations have taken effect here, in the order of their numbers;
-    `_queue` has the following ones, and only a primary has any. A server in role `ALONE` can only
-    become `RETIRED_ROLE`, which is final.
+    Invariants: `applied_count` operations have taken effect here, in the order of their numbers.
+    `_queue` has the operations that follow them, and is empty except on a primary. A server in the
+    role `ALONE` can only become `RETIRED_ROLE`, which is final.
     """
 
     def __init__(self, config: Config, rng: random.Random) -> None:
@@ -74,7 +75,8 @@ class LockServer:
         self._queue = ReplicationQueue(config.retry_interval, _size_of)
         self._primary_incarnation: int | None = None
         self._took_over = False
-        """True for a backup that has served by itself, so that its primary must not continue."""
+        """True for a backup that has begun to serve clients itself. It then refuses its primary,
+        which must not continue."""
         self._failover_timeout = config.failover_timeout
         self._failover_at: Nanos | None = None
         self._notify_at: Nanos | None = None
@@ -169,7 +171,8 @@ class LockServer:
             self._sends.append(Send(self._backup, forward))
 
     def _on_acknowledged(self, now: Nanos, number: int) -> None:
-        """Apply and answer the operations that the backup has."""
+        """Apply the operations up to `number`, which the backup has acknowledged, and answer their
+        clients."""
         if self.role == PRIMARY and number > self.applied_count:
             self._apply_acknowledged(number - self.applied_count)
             self._failover_at = now + self._failover_timeout if self._queue else None
@@ -188,7 +191,8 @@ class LockServer:
             self._notify_backup(now)
 
     def _on_loop_stalled(self, now: Nanos) -> None:
-        """Wait for the backup again: it may have responded, or taken over, during the stall."""
+        """Restart the wait for the backup after this process was stalled, because the backup may
+        have responded, or taken over, meanwhile."""
         if self._failover_at is not None:
             self._failover_at = now + self.config.failover_timeout
             self._queue.resend_all()

@@ -7,15 +7,17 @@ from engine.wire.codec import register_message
 ACQUIRE, RELEASE = "acquire", "release"
 
 DONE = "done"
-"""The operation was executed; `changed` is whether it had an effect."""
+"""Status of an `Answer`: the operation was executed, and `changed` says whether it had an
+effect."""
 FORGOTTEN = "forgotten"
-"""The server no longer knows the client; nothing was executed now, earlier attempts may have been.
-"""
+"""Status of an `Answer`: the server has evicted the client's session. This attempt was not
+executed, but an earlier attempt may have been."""
 RETIRED = "retired"
-"""The server does not serve (any more); nothing was executed."""
+"""Status of an `Answer`: the server has stopped serving for good, and did not execute the
+operation."""
 
 INVALID = "invalid"
-"""The verb or the lock's name is invalid; nothing was executed."""
+"""Status of an `Answer`: the verb or the lock's name is invalid, and nothing was executed."""
 NAME_CHARACTERS_MAX = 512
 
 
@@ -31,7 +33,8 @@ class Operation(Record):
 
 @register_message(81)
 class Answer(Record):
-    """Response to a client. `status` is one of the constants above."""
+    """A lock server's response to a client. `status` is `DONE`, `FORGOTTEN`, `RETIRED` or
+    `INVALID`."""
 
     client: int
     sequence: int
@@ -41,7 +44,8 @@ class Answer(Record):
 
 @register_message(82)
 class Forward(Record):
-    """Operations that the primary forwards: numbered from `first`, in the order of their effect."""
+    """Operations that the primary forwards to its backup. They are numbered consecutively from
+    `first`, and must be applied in that order."""
 
     first: int
     operations: tuple[Operation, ...]

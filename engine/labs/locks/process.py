@@ -25,11 +25,12 @@ def serve(
     via: Mapping[str, str] | None = None,
     as_json: bool = False,
 ) -> None:
-    """Serve as `role` (`PRIMARY` or `BACKUP`) until a signal; the state is in memory only.
+    """Run a lock server as `role` (`PRIMARY` or `BACKUP`) until SIGINT or SIGTERM. Its state is in
+    memory only.
 
     A primary needs the address of its `backup`; without one it serves alone from the start. `token`
-    is the path of the token file for TCP, `via` has replacements for addresses. Raises
-    RefusedError, UsageError.
+    is the path of the token file for TCP. `via` maps addresses to those of proxies to connect to
+    instead. Raises RefusedError, UsageError.
     """
     incarnation = new_incarnation()
     listener = Listener(listen, token=token, roles=ROLES)

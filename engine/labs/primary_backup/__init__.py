@@ -1,5 +1,7 @@
 """A key/value store on a primary and a backup, which the view service appoints.
 
+This is the `pbservice` lab of MIT's 6.824.
+
 Any number of servers ping the view service (`engine.labs.views`). The *primary* of the current view
 orders the clients' operations and forwards them to its *backup*, gets as well as puts; an operation
 takes effect, and is answered, when the backup has it (`engine.labs.replication_queue`). A new
@@ -12,11 +14,11 @@ Why no acknowledged operation is lost, duplicated or stale
 * A replaced primary cannot answer: its backup acknowledges only forwards of the view that it acts
   on itself, and is by then the primary of a later one. A primary that cannot reach its backup does
   not answer alone: only the view service can decide that.
-* A backup is promoted only if it has all the data: it does not ping the view number before. And a
+* A backup is promoted only if it has all the data, and it pings the view's number only then. And a
   primary serves only when the view service has acknowledged its ping in this incarnation, so a
   server that restarts without data is recognized.
-* The copy for a new backup and the forwards to it meet at one point of the order: no operation
-  takes effect during the copy.
+* No operation takes effect while the data is copied to a new backup. So the forwarded operations
+  continue exactly where the copy ends.
 
 The parts: `messages`; `store_server`, the logic without I/O; `key_table`, its data; `process`, the
 server process; `client`. `engine.testing.simulations.primary_backup` tests them in the simulator.
@@ -31,5 +33,5 @@ What it does not survive
   service too: both look alive, and no request can be answered until they reach each other. This is
   safe, but not live.
 
-A majority that decides and a log on disk solve all three.
+Consensus, with a majority that decides and a log on disk, survives all three.
 """

@@ -39,8 +39,8 @@ class ClientState:
 
 
 class StoreCall(RetryingCall[str | None]):
-    """A call of one operation: sent to the primary; without a response the view is requested again
-    too."""
+    """A client's call of one store operation. It is sent to the primary. Each retry also asks the
+    view service for the current view, in case the primary has changed."""
 
     def __init__(self, state: ClientState, operation: Operation, timeout: Nanos | None) -> None:
         super().__init__(timeout, state.connected)
@@ -99,11 +99,13 @@ class StoreCall(RetryingCall[str | None]):
 
 
 class Store(Client):
-    """A connection to a primary/backup store; a context manager. Threads take turns.
+    """Client of a primary/backup store, usable as a context manager. Calls from several threads run
+    one at a time.
 
-    `views` is the address of the view service. `timeout` in seconds, None for no limit. Methods
-    raise OutcomeUnknown (timeout, but it may have been executed), ConnectionFailed (no server was
-    reached, nothing was executed), UsageError (too large) or RefusedError.
+    `views` is the address of the view service. `timeout` is in seconds; None waits without limit.
+    Methods raise OutcomeUnknown (a timeout, after which the operation may have been executed),
+    ConnectionFailed (no server was reached, so nothing was executed), UsageError (key or value too
+    large) or RefusedError.
     """
 
     def __init__(

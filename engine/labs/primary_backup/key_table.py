@@ -1,7 +1,8 @@
-"""The data of a store server: keys with values, the last response to each client, a counter.
+"""The replicated data of a store server: the keys and values, the last response to each client, and
+the number of applied operations.
 
-The responses answer duplicate requests, which makes retries idempotent. Equal operations in equal
-order give equal tables; a new backup receives the table in chunks.
+A duplicate request gets the stored response, which makes retries idempotent. Applying the same
+operations in the same order gives the same table. A new backup receives the table in chunks.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ from engine.labs.sessions import SessionTable
 
 
 class KeyTable:
-    """The state that operations change. It must not change during `export_chunks`."""
+    """The state machine of the primary/backup store: keys, values and client sessions. It must not
+    change while `export_chunks` is being iterated."""
 
     def __init__(self) -> None:
         self.values: dict[str, str] = {}
@@ -25,7 +27,8 @@ class KeyTable:
         """Number of operations that took effect."""
 
     def apply(self, operation: Operation) -> Answer:
-        """Apply an operation, and return the response; accepts whatever a client may send."""
+        """Apply an operation, and return the response. An invalid operation gets an error status,
+        and raises nothing."""
         client, sequence, verb, key, value = operation
         status, result = messages.OK, ""
         if len(key) > messages.KEY_CHARACTERS_MAX or len(value) > messages.VALUE_CHARACTERS_MAX:

@@ -9,11 +9,14 @@ GET, PUT, APPEND = "get", "put", "append"
 OK = "ok"
 NO_KEY = "no key"
 TOO_LARGE = "too large"
-"""The key or the value (after the append) is over its limit; nothing was changed."""
+"""Status of an `Answer`: the key or the value (after an append) exceeds its limit, and nothing was
+changed."""
 WRONG_SERVER = "wrong server"
-"""The server is not the primary, as far as it knows; nothing was executed now."""
+"""Status of an `Answer`: as far as the server knows, it is not the primary. This attempt was not
+executed."""
 FORGOTTEN = "forgotten"
-"""The server no longer remembers the client's earlier requests; nothing was executed now."""
+"""Status of an `Answer`: the server has evicted the client's session. This attempt was not
+executed, but an earlier attempt may have been."""
 
 KEY_CHARACTERS_MAX = 512
 VALUE_CHARACTERS_MAX = 1 << 20
@@ -32,8 +35,8 @@ class Operation(Record):
 
 @register_message(113)
 class Answer(Record):
-    """Response to a client. `status` is one of the constants above; `value` is the result of a
-    get."""
+    """A store server's response to a client. `status` is `OK`, `NO_KEY`, `TOO_LARGE`,
+    `WRONG_SERVER` or `FORGOTTEN`. `value` is the result of a get."""
 
     client: int
     sequence: int
@@ -43,8 +46,8 @@ class Answer(Record):
 
 @register_message(114)
 class Forward(Record):
-    """Operations that the primary of `view` forwards: numbered from `first`, in the order of their
-    effect."""
+    """Operations that the primary of `view` forwards to its backup. They are numbered consecutively
+    from `first`, and must be applied in that order."""
 
     view: int
     first: int

@@ -22,10 +22,12 @@ def serve(
     via: Mapping[str, str] | None = None,
     as_json: bool = False,
 ) -> None:
-    """Serve until a signal, in the role that the view service at `views` assigns; memory only.
+    """Run a store server until SIGINT or SIGTERM, in the role that the view service at `views`
+    assigns. Its data is in memory only.
 
     The server's name is the address at which it listens. `token` is the path of the token file for
-    TCP, `via` has replacements for addresses. Raises RefusedError, UsageError.
+    TCP. `via` maps addresses to those of proxies to connect to instead. Raises RefusedError,
+    UsageError.
     """
     incarnation = new_incarnation()
     listener = Listener(listen, token=token, roles=ROLES)

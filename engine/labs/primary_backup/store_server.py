@@ -1,7 +1,7 @@
 """A server of the primary/backup store without I/O: see `engine.labs.primary_backup` for an
 overview.
 
-Its role in a view, and what follows from it::
+What the server does in each role that a view can give it::
 
     primary   serves once the view service has acknowledged its ping of this view, and its backup,
               if there is one, has the whole table (`CopyChunk`, one at a time) and every operation
@@ -37,12 +37,13 @@ from engine.sansio import SECOND, Event, Link, LinkChanged, Nanos, Ready, Receiv
 PINGS_MAX = 64
 """Maximum number of pings with a pending response; older ones are considered lost."""
 NUMBER_MAX = 1 << 62
-"""Limit for operation numbers from the network: higher ones could not be incremented and sent."""
+"""Limit for operation numbers received from the network. A higher number could overflow the 64 bits
+of a message when it is incremented."""
 
 
 class Config(Record):
-    """`name` is the address for clients; `incarnation` differs from that of every earlier
-    process."""
+    """Settings of a store server. `name` is the address at which clients reach it, and `views` that
+    of the view service. `incarnation` must differ from that of every earlier process."""
 
     name: str
     views: str
@@ -53,12 +54,15 @@ class Config(Record):
 
 
 class StoreServer:
-    """A store server in the role that the view gives it.
+    """State machine of a store server, which is primary, backup or spare as the current view says.
 
-    Invariants: `complete_view` is the number of the view whose whole data `key_table` has, 0 if
-    there is none; it is `view.number` for a primary, and for a backup once it has the whole copy.
-    Only a primary has operations waiting. `acting_view` is the number in its pings: it never
-    decreases, and is `view.number` before the server answers clients.
+    Invariants:
+
+    * `complete_view` is the number of the view for which `key_table` has all the data, or 0. It is
+      `view.number` for a primary, and for a backup once it has received the whole copy.
+    * Only a primary has operations waiting.
+    * `acting_view` is the view number in the server's pings. It never decreases, and reaches
+      `view.number` before the server answers clients.
     """
 
     def __init__(self, config: Config, rng: random.Random) -> None:
@@ -123,7 +127,8 @@ class StoreServer:
             self._on_forward_ack(message)
 
     def _on_connected(self, link: Link) -> None:
-        """Send again what was sent over an earlier connection, because it is lost."""
+        """Repeat the ping, or the messages to the backup, when its connection is established,
+        because messages that were sent before are lost."""
         if link == peer(self.config.views):
             self._ping_at = 0
         elif self.view.backup != NO_SERVER and link == peer(self.view.backup):
@@ -207,8 +212,8 @@ class StoreServer:
         self._sends.append(Send(link, response))
 
     def _replicate(self, now: Nanos) -> None:
-        """Apply operations at once without a backup; otherwise send the copy first, then
-        forwards."""
+        """Advance the waiting operations. Without a backup, apply them at once. With one, first
+        finish sending it the copy of the table, and then forward them."""
         if self.view.backup == NO_SERVER:
             self._apply_acknowledged(len(self._queue))
         elif self._current_chunk is not None:

@@ -1,4 +1,6 @@
-"""The view service: numbered views, each with a primary and a backup, that decide who serves.
+"""The view service: it appoints a primary and a backup, in a sequence of numbered views.
+
+This is the `viewservice` lab of MIT's 6.824.
 
 Two servers cannot distinguish a dead peer from an unreachable one, so a third party decides. Every
 server *pings* the view service with the number of the view that it acts on, 0 after a start; the
@@ -7,8 +9,8 @@ response is the current view. A server is dead to the service if it sends no pin
 idle server could be one, the service advances to the next view, under two rules:
 
 * *Acknowledgement.* It advances from view X only when the primary of X has pinged X. Until then it
-  stays, forever if necessary: so there is at most one view that its primary does not know yet, and
-  two servers never act as primary, each in a view that the other could not have missed.
+  waits, forever if necessary. So the service is never more than one view ahead of a primary, which
+  is what keeps two servers from serving as primary at the same time.
 * *Readiness.* The primary of X + 1 is the primary of X, or the backup of X if that has pinged X
   too, which a backup does when it has all the data. A server without the data is never promoted.
   (In view 1 no server has data, and the first one that pings is the primary.)
@@ -30,5 +32,5 @@ What it does not survive
 * A partition between it and all members of a view: no reachable server is promoted, and clients
   that cannot reach the view are not served.
 
-Both need what this service lacks: replicated state, and a majority that decides.
+Surviving either needs what this service lacks: replicated state, and a majority that decides.
 """

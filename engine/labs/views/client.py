@@ -40,10 +40,12 @@ class ViewCall(RetryingCall[View]):
 
 
 class Views(Client):
-    """A connection to a view service; a context manager. Threads take turns.
+    """Client of a view service, usable as a context manager. Calls from several threads run one at
+    a time.
 
-    `timeout` in seconds, None for no limit. Methods raise ConnectionFailed (not reachable),
-    OutcomeUnknown (a ping without a response) or RefusedError. `role` "server" is needed to ping.
+    `timeout` is in seconds; None waits without limit. To use `ping`, pass `role="server"`. Methods
+    raise ConnectionFailed (the service is not reachable), OutcomeUnknown (a ping got no response)
+    or RefusedError.
     """
 
     def __init__(
@@ -65,7 +67,8 @@ class Views(Client):
         return self._run(GetView(monotonic_ns()))
 
     def ping(self, server: str, number: int) -> View:
-        """Send one ping of the server with this address, which acts on view `number`."""
+        """Send one ping on behalf of the server at the address `server`, reporting that it acts on
+        view `number`. Return the current view."""
         server, number = as_text(server, "server"), as_integer(number, "number")
         return self._run(Ping(monotonic_ns(), server, self._incarnation, number))
 

@@ -12,10 +12,10 @@ PING_INTERVAL: Nanos = SECOND // 10
 
 @register_message(96)
 class View(Record):
-    """Response to every request: the current view.
+    """The current view, which is the view service's response to every request.
 
-    Members are named by their address, and belong to the view with one incarnation: a server that
-    was restarted is no longer a member. `request_id` is that of the request.
+    Primary and backup are identified by address and incarnation, so a server that was restarted is
+    no longer a member. `request_id` repeats that of the request.
     """
 
     request_id: int
@@ -28,11 +28,11 @@ class View(Record):
 
 @register_message(97)
 class Ping(Record):
-    """Ping of a server, sent every interval. `request_id` grows with every ping, also over
-    restarts.
+    """Heartbeat that a server sends to the view service at every ping interval.
 
-    `incarnation` distinguishes a restarted server from the one before; `view_number` is the view
-    that it acts on, 0 if there is none.
+    `request_id` increases with every ping, even across restarts. `incarnation` distinguishes a
+    restarted server from its predecessor. `view_number` is the view that the server acts on, or 0
+    if there is none.
     """
 
     request_id: int
@@ -43,7 +43,8 @@ class Ping(Record):
 
 @register_message(98)
 class GetView(Record):
-    """Request for the current view, which does not offer the sender as a server."""
+    """Request for the current view. Unlike a `Ping`, it does not register the sender as a
+    server."""
 
     request_id: int
 

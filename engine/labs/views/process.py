@@ -14,9 +14,9 @@ ROLES = ("client", "server")
 
 
 def serve(listen: str, *, token: str | None = None, as_json: bool = False) -> None:
-    """Serve until a signal; the views are in memory only. Raises RefusedError, UsageError.
+    """Run the view service until SIGINT or SIGTERM. Its views are in memory only.
 
-    `token` is the path of the token file, for TCP.
+    `token` is the path of the token file, for TCP. Raises RefusedError, UsageError.
     """
     listener = Listener(listen, token=token, roles=ROLES)
     environment = SocketEnvironment(listener, role="server")

@@ -15,7 +15,8 @@ from engine.sansio import Event, Link, LoopStalled, Nanos, Ready, Received, Send
 
 DEAD_AFTER_PINGS = 5
 SERVERS_MAX = 1024
-"""Maximum number of known servers; further ones get the view, but are not counted."""
+"""Maximum number of servers that the view service tracks. Further servers get answers to their
+pings, but are never given a role."""
 NAME_CHARACTERS_MAX = 512
 
 
@@ -26,7 +27,7 @@ class Config(Record):
 
 
 class ServerState(Record):
-    """The last ping of a server."""
+    """What the view service remembers from a server's last ping."""
 
     last_ping: int
     incarnation: int
@@ -35,11 +36,12 @@ class ServerState(Record):
 
 
 class ViewService:
-    """The view service's state and rules.
+    """State machine of the view service, which appoints a primary and a backup.
 
-    Invariants: view numbers only grow, by 1; the primary of a view was the primary or the ready
-    backup of the one before; `acknowledged` is true only if the primary has pinged this view number
-    in the incarnation that the view was made for, and `ready_backup` likewise.
+    Invariants: the view number only grows, in steps of 1. The primary of a view was the primary or
+    the ready backup of the view before. `acknowledged` is true only if the primary has pinged this
+    view's number, in the incarnation that the view names. `ready_backup` means the same for the
+    backup.
     """
 
     def __init__(self, config: Config, rng: random.Random) -> None:
@@ -146,8 +148,12 @@ class ViewService:
                     self._next_view(self.primary, spare)
 
     def _may_need_backup(self, now: Nanos) -> bool:
-        """Return whether a silent backup stays until the primary's next ping. If both fell silent
-        and only the backup returns, a view without it would never be acknowledged."""
+        """Return whether a backup that has stopped pinging must stay in the view until the
+        primary's next ping.
+
+        The primary may have died too. If only the backup then returned, a new view without it would
+        never be acknowledged.
+        """
         is_silent = self.backup != NO_SERVER and self.backup not in self._servers
         return is_silent and self._servers[self.primary].last_seen_at < now
 
