@@ -1,7 +1,8 @@
-"""The verbs and parsers of all commands, for suggestions and completion.
+"""Discovery of all commands and their parsers, for suggestions and shell completion.
 
-A verb builds its parser when it is called. So it is called with the one argument `DESCRIBE`, at
-which its parser or its group raises `Described` before anything is done.
+A command builds its parser only when it runs. So to discover it, this module calls the command with
+the special argument `DESCRIBE`. The command's parser, or its group, then raises `Described` before
+anything else is done.
 """
 
 from __future__ import annotations
@@ -18,18 +19,21 @@ Command = tuple[str, ...]
 
 
 def with_modes(parser: ArgumentParser) -> list[ArgumentParser]:
-    """Return the parser of a command, and those of its other modes."""
+    """Return a list of a command's parser and the parsers of its other modes, such as `engine chaos
+    --server`."""
     return [parser, *parser.modes] if isinstance(parser, Parser) else [parser]
 
 
 class CommandTree:
-    """The commands below the program's verbs; modules are imported when they are needed."""
+    """The tree of all `engine` commands and subcommands. A command's module is imported only when
+    that command is examined."""
 
     def __init__(self, verbs: dict[str, str], dispatch: Callable[[list[str]], int]) -> None:
         self._verbs, self._dispatch = verbs, dispatch
 
     def describe(self, command: Command) -> dict[str, str] | ArgumentParser:
-        """Return the verbs of a group with their summaries, or the parser of any other command."""
+        """Return a command's parser, or, if the command is a group such as `kv`, a dict of its
+        verbs and their summaries."""
         if not command:
             return self._verbs
         try:
@@ -42,7 +46,8 @@ class CommandTree:
         raise AssertionError(f"engine {command_line(command)} has parsed no arguments")
 
     def commands(self, group: Command = ()) -> Iterator[Command]:
-        """Yield all commands below a group, with those that are choices, as in `kv lease grant`."""
+        """Yield all commands below a group, recursively. The choices of a first positional argument
+        count as commands too, as `grant` does in `kv lease grant`."""
         subject = self.describe(group)
         if isinstance(subject, ArgumentParser):
             for action in subject._get_positional_actions()[:1]:

@@ -1,8 +1,9 @@
 """`engine completion`: completion of verbs, flags, choices and files for bash, zsh and fish.
 
-The scripts know no verb. At each Tab they call `engine completion --line LINE`, which reads the
-command's own parser. Its first line of output is `files` if file names fit and `words` otherwise;
-each further line is a candidate, a tab and a description.
+The shell scripts contain no list of commands. At each Tab they call `engine completion --line
+LINE`, which consults the command's own parser. Its first line of output is `files` if file names
+are valid at the cursor, and `words` otherwise. Each further line has a candidate, a tab and a
+description.
 """
 
 from __future__ import annotations
@@ -78,7 +79,8 @@ FILE_METAVARS = (*PATH_METAVARS, "APP", "INPUT", "HISTORY", "PUBLIC")
 
 
 class Candidates(NamedTuple):
-    """Words that fit at the cursor, with their descriptions, and whether file names fit too."""
+    """Completions for the word at the cursor. `words` maps each to its description, and `files`
+    says whether file names are valid there too."""
 
     words: dict[str, str]
     files: bool = False
@@ -89,7 +91,8 @@ class Candidates(NamedTuple):
 
 
 def main(argv: list[str]) -> int:
-    """Print the script of a shell, or the candidates for a line."""
+    """Print the completion script for a shell, or with `--line` the completions for a command
+    line."""
     parser = Parser(prog="engine completion", description=DESCRIPTION)
     parser.add_argument("shell", nargs="?", choices=SCRIPTS)
     parser.hidden_option("--line")
@@ -128,7 +131,8 @@ def complete(line: str) -> Candidates:
 
 
 def _split(line: str) -> list[str]:
-    """Return the words of a line. The last one may be empty, or have an open quote."""
+    """Split an unfinished command line into words, as a shell would. The last word may be empty, or
+    have an open quote."""
     for quote in ("", "'", '"'):
         try:
             *words, last = shlex.split(f"{line}.{quote}")  # the dot keeps an empty word

@@ -1,4 +1,5 @@
-"""`engine count`: the words of texts as one table, printed, in a file or on a page."""
+"""`engine count`: counts the words of texts, and prints the table or writes it to a file or an HTML
+page."""
 
 from __future__ import annotations
 
@@ -36,13 +37,15 @@ examples:
 """
 PRINTED_ROWS = 10
 WORD_WIDTH = 24
-"""Columns that the headings must leave for words; otherwise they take two lines."""
+"""Terminal columns to keep free for the words in a printed table. If the headings leave fewer, they
+are split over two lines."""
 ALL = 0
-"""Value of `--top all`."""
+"""Value that `--top all` is parsed to."""
 
 
 def main(argv: list[str]) -> int:
-    """Run the command. An ordinary command line needs no `argparse`."""
+    """Run `engine count`. An ordinary command line is parsed without `argparse`, which is slow to
+    import."""
     plain = PlainParser()
     count_arguments(plain)
     if (flags := plain.parse(argv)) is None:
@@ -212,7 +215,9 @@ def _totals_json(counts: WordCounts, corpus: int) -> dict[str, int] | None:
 
 
 def _totals_line(counts: WordCounts, corpus: int) -> str:
-    """Return the line with the divisors of the table, or "" if the summary has that number."""
+    """Return the summary line with the totals from which the table's rates per million or scores
+    are computed. Return "" if the only total is the number of words, which the summary already has.
+    """
     totals = counts.totals(corpus)
     if counts.collocations:
         return f"scores: from {totals.describe()}"
@@ -230,7 +235,8 @@ def _number_format(column: str, columns: Sequence[str]) -> str:
 
 
 def _aligned(columns: Sequence[str], rows: Iterable[tuple[Any, ...]]) -> Iterator[str]:
-    """Yield the lines of a table. The word is last, since its width on a terminal is unknown."""
+    """Yield the lines of the printed table, with aligned columns. The word comes last, since its
+    width on a terminal is unknown."""
     at = columns.index("word")
     names = columns[at + 1 :]
     forms = [_number_format(name, names) for name in names]

@@ -105,7 +105,8 @@ def kernels() -> Finding:
 
 
 def instructions() -> Finding:
-    """Report the instruction sets that the kernels can choose from; they use the last."""
+    """Report the CPU instruction sets that the compiled word counter can use here, and the one that
+    it chooses."""
     try:
         from engine.kernels.words import isa_levels
     except ImportError:
@@ -115,8 +116,8 @@ def instructions() -> Finding:
 
 
 def letters() -> Finding:
-    """Report the kernels' own table of letters, which makes counts independent of the Python
-    version."""
+    """Report the Unicode version of the word counter's own table of letters, which makes counts
+    independent of the Python version."""
     import unicodedata
 
     try:
@@ -145,7 +146,8 @@ def packages() -> Finding:
 
 
 def extras() -> Finding:
-    """Check the optional packages: a missing one is no fault, but one that is too old is."""
+    """Check the optional packages. A missing one is only listed; one that is too old gives a
+    warning."""
     from engine.extras import PACKAGES, install_command
     from engine_cmd.installation import installed_version, is_too_old, package_of
 
@@ -274,8 +276,8 @@ def disk() -> Finding:
 
 
 def sync() -> Finding:
-    """Measure how long a small append takes to reach the disk. The journal pays this time often,
-    each output once."""
+    """Measure how long a small append takes to reach the disk. A job waits this long many times for
+    its journal, and once for each output file."""
     import statistics
     import tempfile
 

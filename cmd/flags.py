@@ -28,7 +28,8 @@ PATH_METAVARS = ("FILE", "DIR", "OUT", "KEYS", "STORE", "CERT", "CA", "KEYFILE")
 """Metavars of arguments that name a file or a folder."""
 DASH_ADVICE = "a path, such as ./- for the name -"
 WRITTEN_IN_PLACE = ("html", "trace")
-"""Arguments whose file is not replaced by another, so that it can be /dev/stdout."""
+"""Options whose file is written directly, not replaced by a rename, so that they may name
+/dev/stdout."""
 
 
 class Old(str):
@@ -36,13 +37,17 @@ class Old(str):
 
 
 def listed(words: Iterable[str]) -> list[str]:
-    """Return the spellings that help, completion and errors may show."""
+    """Return the words without their deprecated (`Old`) spellings, which help, completion and
+    errors must not show."""
     return [word for word in words if not isinstance(word, Old)]
 
 
 class Described(BaseException):
-    """The answer to `DESCRIBE`: a parser, or the verbs of a group with their summaries. Like the
-    `SystemExit` of `--help`, it is no error."""
+    """Exception by which a command describes itself when it is called with the argument `DESCRIBE`.
+
+    `subject` is the command's parser, or for a group its verbs with their summaries. Like the
+    `SystemExit` of `--help`, it is not an error.
+    """
 
     def __init__(self, subject: Parser | dict[str, str]) -> None:
         self.subject = subject
@@ -57,7 +62,8 @@ class UnknownVerb(UsageError):
 
 
 def help_arguments(words: list[str]) -> list[str]:
-    """Return the command line that `help WORDS` stands for."""
+    """Translate the words after `help` into a command line that ends with `--help`: `help kv put`
+    becomes `kv put --help`."""
     return [*takewhile(lambda word: not word.startswith("-"), words), "--help"]
 
 
@@ -81,14 +87,16 @@ class _HelpFormatter(argparse.HelpFormatter):
 
 
 class Parser(argparse.ArgumentParser):
-    """An argument parser that raises `UsageError`, so that `--json` also applies to invalid
-    usage.
+    """An argument parser that raises `UsageError` instead of exiting, so that `--json` also applies
+    to invalid usage.
 
-    A path may be `-` only if its help text says what that means, with the word stdin or stdout.
+    A path argument accepts `-` only if its help text contains the word stdin or stdout, and so says
+    what `-` means.
     """
 
     modes: Sequence[Parser] = ()
-    """Parsers of the other forms of this command, for completion and the manual."""
+    """Parsers of this command's other modes, such as `engine chaos --server`, for completion and
+    the manual."""
 
     def __init__(self, **options: Any) -> None:
         kept = {"formatter_class": _HelpFormatter, "allow_abbrev": False}
@@ -96,8 +104,8 @@ class Parser(argparse.ArgumentParser):
         self._old_choices: set[tuple[str, str]] = set()
 
     def hide_old_spellings(self) -> None:
-        """Remove `Old` words from the actions, from which all texts are made. argparse still finds
-        such an option in its index."""
+        """Hide deprecated (`Old`) options and choices from help and error messages. They are still
+        accepted, because argparse finds options through a separate index."""
         for action in self._actions:
             action.option_strings = listed(action.option_strings)
             if old := {(action.dest, one) for one in action.choices or () if isinstance(one, Old)}:
@@ -130,7 +138,8 @@ class Parser(argparse.ArgumentParser):
         return flags
 
     def _check_value(self, action: argparse.Action, value: object) -> None:
-        """Suggest a choice for a mistyped one. Positional choices are verbs, and so is `help`."""
+        """Check a value against an argument's choices, and suggest the closest choice for a typo. A
+        positional `help` prints the help, as it does in place of a verb."""
         if isinstance(value, str) and (action.dest, value) in self._old_choices:
             return
         try:
@@ -142,7 +151,8 @@ class Parser(argparse.ArgumentParser):
             self.error(f"{error}{_perhaps(str(value), map(str, action.choices or ()))}")
 
     def _check_streams(self, action: argparse.Action, flags: argparse.Namespace) -> None:
-        """Refuse a path that names a standard stream, unless the argument takes that stream."""
+        """Refuse a path that names a standard stream, such as `-` or /dev/stdout, unless the
+        argument's help text mentions that stream."""
         value, help_text = getattr(flags, action.dest, None), action.help or ""
         if value in STDOUT_NAMES and "stdout" in help_text:
             setattr(flags, action.dest, "-")
@@ -177,7 +187,7 @@ class Parser(argparse.ArgumentParser):
         self.add_argument(name, action=argparse.BooleanOptionalAction, help=help_text)
 
     def hidden_option(self, name: str) -> None:
-        """Add an option with a text, which the help does not show."""
+        """Add an option that takes a string, and that the help does not show."""
         self.add_argument(name, default="", help=argparse.SUPPRESS)
 
     def option(self, name: str, metavar: str, help_text: str = "", **details: Any) -> None:
@@ -198,7 +208,8 @@ def address_mapping(text: str) -> tuple[str, str]:
 
 
 def to_float(text: str) -> float:
-    """Return the number in a text, or 0 if there is none, which the caller refuses."""
+    """Parse a float. Return 0 for text that is not a number, which the callers' range checks then
+    refuse."""
     try:
         return float(text)
     except ValueError:
@@ -233,7 +244,7 @@ def int_between(first: int, last: int) -> Callable[[str], int]:
 
 
 def float_between(first: float, last: float) -> Callable[[str], float]:
-    """Return a function that parses a number from `first`, which is positive, to `last`."""
+    """Return a function that parses a float from `first` to `last`. `first` must be positive."""
 
     def parse(text: str) -> float:
         if not first <= (value := to_float(text)) <= last:
@@ -276,7 +287,7 @@ def client_flags(parser: Parser, cluster: str, timeout: float = 10.0, *old: Old)
 def parse_client_flags(
     parser: Parser, argv: list[str], cluster: str, timeout: float = 10.0
 ) -> argparse.Namespace:
-    """Parse a command line whose last flags are those of every client command."""
+    """Add the flags of every client command to `parser`, and parse the command line."""
     client_flags(parser, cluster, timeout)
     return parser.parse_args(argv)
 
@@ -288,11 +299,13 @@ def cluster_flag(parser: Parser, cluster: str, *old: Old) -> None:
 
 
 EXISTING_STORE = ("--cluster", Old("--dir"))
-"""Spellings of the option that names a store; `--dir` is for a folder to create or to serve."""
+"""Spellings of the option that names an existing store. `--dir` is deprecated for that, because
+other commands use it for a folder to create or to serve."""
 
 
 def folder_flag(parser: Parser, help_text: str, names: Iterable[str] = EXISTING_STORE) -> None:
-    """Add the store of a verb as `dir`, which is required unless ENGINE_CLUSTER is set."""
+    """Add the option that names a store's folder; its value is stored as `dir`. It is required
+    unless ENGINE_CLUSTER is set."""
     store = os.environ.get("ENGINE_CLUSTER") or None
     parser.add_argument(
         *names,
@@ -324,7 +337,8 @@ class ConnectionOptions(TypedDict):
 
 
 def connection_options(flags: argparse.Namespace) -> ConnectionOptions:
-    """Return the arguments that all clients take from their flags."""
+    """Return the keyword arguments `timeout`, `token` and `via` for a client, from the parsed
+    flags."""
     return {"timeout": flags.timeout, "token": flags.token, "via": dict(flags.via)}
 
 
@@ -336,7 +350,8 @@ def require_cluster(cluster: str | None, example: str) -> str:
 
 
 def ensure_token_file(listen: str, token: str | None) -> str | None:
-    """Return the token file of a server on TCP, which is created if it is missing."""
+    """Create the token file if a server listens on TCP and the file is missing. Return `token`
+    unchanged."""
     if token is not None and listen.startswith("tcp://") and not os.path.lexists(token):
         from engine.wire.token_auth import make_token
 
@@ -381,13 +396,19 @@ def fail_with_result(
 
 
 Verb = Callable[[list[str]], int]
-"""A subcommand. It has the function's name, without the `_` that avoids a name of Python, and its
-docstring as summary."""
+"""A function that implements a subcommand: it takes the arguments and returns the exit code.
+
+The function's name is the subcommand's name, without a trailing `_` (as in `list_`). Its docstring
+is the summary that the help shows.
+"""
 
 
 class CommandGroup:
-    """A command with subcommands, `engine NAME VERB`: their functions and their help. The
-    keywords are `Old` verbs."""
+    """A command with subcommands, `engine NAME VERB`: dispatches to the verb's function, and prints
+    the group's help.
+
+    Keyword arguments add deprecated names of verbs, which work but are not shown.
+    """
 
     def __init__(self, name: str, examples: str, verbs: Iterable[Verb], **old: Verb) -> None:
         self.name, self.examples = name, examples

@@ -14,9 +14,9 @@ if TYPE_CHECKING:
     from engine.kv.cluster_config import ReplicaInfo
 
 GROUP_PORTS = 100
-"""Difference between the first ports of two groups."""
+"""Distance between the first health ports of two consecutive groups of a sharded store."""
 CONTROLLER_PORTS = 50
-"""Difference between the first ports of group 1 and of the shard controller."""
+"""Distance from the first health port of group 1 to that of the shard controller."""
 
 
 def serve_flag(parser: Parser) -> None:
@@ -44,8 +44,8 @@ def _health_flag(parser: Parser, where: str) -> None:
 
 
 def health_address(flags: Namespace, offset: int = 0) -> tuple[str, int] | None:
-    """Return the address of `--health`, `offset` ports later, or None without the flag. Raises
-    UsageError."""
+    """Return the (host, port) of `--health` with `offset` added to the port, or None without the
+    flag. Port 0 stays 0. Raises UsageError."""
     if flags.health is None:
         return None
     from engine.runtime.probe_server import USERS
@@ -60,8 +60,8 @@ def health_address(flags: Namespace, offset: int = 0) -> tuple[str, int] | None:
 
 
 def flags_of_group(flags: Namespace, group: int | None) -> list[str]:
-    """Return the flags of `engine kv up` for a group of a sharded store, or with None for its
-    controller. Raises UsageError."""
+    """Return the `--health` arguments to pass to `engine kv up` for one group of a sharded store.
+    With `group` None, return those for the shard controller. Raises UsageError."""
     from engine.runtime.tcp_ports import format_address
 
     offset = CONTROLLER_PORTS if group is None else (group - 1) * GROUP_PORTS
@@ -70,8 +70,12 @@ def flags_of_group(flags: Namespace, group: int | None) -> list[str]:
 
 
 def port_reserver(flags: Namespace, resources: ExitStack) -> Callable[[ReplicaInfo], str] | None:
-    """Return a function that reserves the address of a replica of `engine kv up` until `resources`
-    are closed, or None without `--health`. Both may raise EngineError."""
+    """Return a function that reserves the health port of a replica and returns its address, or None
+    without `--health`.
+
+    The ports stay reserved until `resources` is closed. This function and the returned one may
+    raise EngineError.
+    """
     from engine.runtime.probe_server import USERS
     from engine.runtime.tcp_ports import format_address, reserve_port
 

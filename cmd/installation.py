@@ -12,9 +12,11 @@ from importlib import import_module
 from engine.extras import install_command
 
 REQUIRED = {"pyzmq>=26": "zmq", "msgpack>=1.1": "msgpack", "psutil>=5.9": "psutil"}
-"""The dependencies of pyproject.toml that have no substitute, and their modules."""
+"""The packages that engine cannot run without, as in pyproject.toml, each with the name of the
+module to import."""
 ZMQ_BACKEND = "zmq.backend.cython._zmq"
-"""The private module of pyzmq in which the kernels find the functions of libzmq."""
+"""The private module of pyzmq through which engine's compiled code finds the functions of
+libzmq."""
 TESTED_PYZMQ = "pyzmq>=26,<28"
 
 
@@ -45,7 +47,8 @@ def _numbers(version: str) -> list[int]:
 
 
 def dependency_problem() -> tuple[str, str] | None:
-    """Return what is wrong with a required package, and the command that repairs it."""
+    """Check the required packages. Return the first problem and the command that repairs it, or
+    None if all is well."""
     for requirement, module in REQUIRED.items():
         name = package_of(requirement)
         if is_too_old(requirement):
@@ -65,7 +68,8 @@ def dependency_problem() -> tuple[str, str] | None:
 
 
 def installation_problem(error: BaseException) -> str | None:
-    """Return the fault of the installation that explains an unexpected exception, if any."""
+    """Return a message if a broken installation explains an unexpected exception, such as a missing
+    module or an outdated package. Otherwise return None."""
     if isinstance(error, ModuleNotFoundError) and error.name in sys.stdlib_module_names:
         return (
             f"This command needs the module {error.name.lstrip('_')}, without which "

@@ -11,14 +11,18 @@ from engine.terminal import DEFAULT_WIDTH, printable, terminal_width
 
 GAP = "  "
 REMARK_WIDTH_MIN = 30
-"""With less room beside its row, a remark that does not fit stands below the row."""
+"""Minimum number of columns for wrapping a table's remark beside its row. With less room, a remark
+that is too long is printed below the row."""
 
 Column = Sequence[str]
 
 
 def fit_help(text: str) -> str:
-    """Return a help text for 80 columns. Paragraphs are filled anew if they are wider. Indented
-    lines are examples, which stay as they are, or the rows of a table."""
+    """Fit a help text into 80 columns.
+
+    Paragraphs that are wider are refilled. Indented lines are examples, which stay as they are, or
+    rows of a table, which wrap within their last column.
+    """
     from textwrap import fill
 
     lines: list[str] = []
@@ -39,16 +43,19 @@ def fit_help(text: str) -> str:
 
 
 def blank_line() -> list[str]:
-    """Return an empty line for a terminal, and none for a script that reads stdout."""
+    """Return [""] if stdout is a terminal, and [] otherwise, so that only people see the empty
+    line."""
     return [""] if terminal_width(sys.stdout) else []
 
 
 def table_lines(rows: Sequence[Sequence[str]], numeric: Sequence[bool]) -> list[str]:
-    """Return a table for stdout. Its first row has the headings, its first columns have names, and
-    its last column has remarks. Those between are `numeric`, and aligned on the right.
+    """Return a table as aligned lines for stdout.
 
-    On a terminal that is too narrow, rows and columns are exchanged if that fits. Otherwise rows
-    are grouped to shorten their names, and columns without room continue in further tables.
+    The first row has the headings. The first columns have names and the last has remarks; the
+    columns marked in `numeric` are aligned on the right.
+
+    If the terminal is too narrow, the table is transposed if it then fits. Otherwise rows are
+    grouped to shorten their names, and the columns that do not fit continue in further tables.
     """
     columns: list[Column] = [[*map(printable, column)] for column in zip(*rows, strict=True)]
     *padded, remarks = map(_pad, columns, numeric)
@@ -81,7 +88,8 @@ def table_lines(rows: Sequence[Sequence[str]], numeric: Sequence[bool]) -> list[
 
 
 def _group_rows(columns: Sequence[Column]) -> list[Column]:
-    """Return a table in which the part of the names before a comma heads a group of rows."""
+    """Shorten the names of a table's rows: rows whose names have the same text before a comma are
+    indented below one heading with that text."""
     headings, *rows = zip(*columns, strict=True)
     grouped = [headings]
     for title, group in groupby(rows, lambda row: row[0].partition(", ")[0]):
@@ -91,7 +99,7 @@ def _group_rows(columns: Sequence[Column]) -> list[Column]:
 
 
 def _align_spreads(column: Column) -> Column:
-    """Return a column with cells such as `412 ±3%` so that their numbers end in one place."""
+    """Pad cells such as `412 ±3%`, so that the numbers before the ± line up in their column."""
     cells = [cell.partition(" ±") for cell in column[1:]]
     spreads = _pad([sign + spread for _, sign, spread in cells], True)
     return [column[0], *(cell[0] + spread for cell, spread in zip(cells, spreads, strict=True))]

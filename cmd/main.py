@@ -1,15 +1,15 @@
 """The program `engine`: finds the command, runs it, and reports errors as one sentence.
 
 Modules are imported only when a command needs them: bare Python starts in 10 ms, and `engine
---version` should not take much longer. The commands parse flags, call the engine and print; results
+--version` should not take much longer. The commands parse flags, call the engine and print. Results
 go to stdout, progress and warnings to stderr.
 
 Exit codes: 0 ok, 1 failed, 2 usage, 3 not found, 4 cannot connect, 5 timeout, 6 refused
-(`engine.errors` has the classes). With `--json` an error is one object on stdout,
-`{"error": sentence, "exit_code": code, "detail": text}`.
+(`engine.errors` has the classes). With `--json` an error is one object on stdout, `{"error":
+sentence, "exit_code": code, "detail": text}`.
 
-After Ctrl-C the functions here return 130, but the process ends by SIGINT, which a shell also shows
-as 130: it continues a loop or a script after a command that has exited by itself.
+After Ctrl-C the functions here return 130, but the process then ends by SIGINT. A shell shows 130
+either way, but it stops a loop or a script only if the command died of the signal.
 """
 
 from __future__ import annotations
@@ -55,7 +55,8 @@ GROUPS = {
         "completion": "print the script that completes commands in bash, zsh or fish",
     },
 }
-"""The verbs as the help lists them. Each is a module here, or in the folder of its group."""
+"""The top-level verbs with their summaries, grouped as `engine --help` lists them. Each verb is a
+module of this package, or of a subpackage if its group is in `FOLDERS`."""
 FOLDERS = ("instruments", "labs")
 VERBS = {verb: summary for verbs in GROUPS.values() for verb, summary in verbs.items()}
 
@@ -99,8 +100,11 @@ def run(argv: list[str]) -> int:
 
 
 def run_job(job: type[Job], argv: list[str], *, is_program: bool = False) -> int:
-    """Run the job of a caller of `engine.mapreduce.main`; return the exit code. If the caller is
-    the program itself, it ends by SIGINT after Ctrl-C."""
+    """Run a job's command line on behalf of `engine.mapreduce.main`, and return the exit code.
+
+    With `is_program`, the job's script is the whole program, so after Ctrl-C the process is made to
+    end by SIGINT.
+    """
     from engine.mapreduce.loading.job_loader import check_not_importing
 
     check_not_importing(job)  # the engine itself may be importing the program's file
@@ -119,7 +123,8 @@ def run_mr(job: type[Job], argv: list[str]) -> int:
 
 
 def run_guarded(call: Callable[[list[str]], int], argv: list[str]) -> int:
-    """Return the exit code of a call; never raises for errors that a user or a peer can cause."""
+    """Return the exit code of `call(argv)`. An exception is printed and turned into an exit code
+    instead of being raised."""
     try:
         if sys.platform == "win32":
             from engine.errors import RefusedError
@@ -151,8 +156,8 @@ def run_guarded(call: Callable[[list[str]], int], argv: list[str]) -> int:
 
 
 def is_stdout_error(error: OSError) -> bool:
-    """Return whether an error was raised by printing: errors of the engine's own files have
-    names."""
+    """Return whether an OSError came from writing to stdout. That is assumed for a write error
+    without a file name, because errors about engine's own files carry one."""
     from errno import EDQUOT, EFBIG, EIO, ENOSPC
 
     return error.filename is None and error.errno in (EDQUOT, EFBIG, EIO, ENOSPC)
@@ -231,8 +236,8 @@ def report_failure(error: BaseException, as_json: bool) -> int:
 
 
 def print_error(error: EngineError, as_json: bool) -> None:
-    """Print an error as one sentence on stderr, or as one JSON object on stdout, after details such
-    as the traceback of a job's own code."""
+    """Print an error as one sentence on stderr, or with `as_json` as one JSON object on stdout. Its
+    notes, such as the traceback of a job's own code, are printed too."""
     sentence = str(error) or type(error).__name__
     detail = "\n".join(getattr(error, "__notes__", ()))
     if as_json:

@@ -1,8 +1,9 @@
 """`PlainParser`: parses an ordinary, valid command line without `argparse`.
 
 Importing `argparse` and building a parser take longer than a small job. This parser takes the same
-declarations as `engine_cmd.flags.Parser`, and either returns the same result or leaves the command
-line to it: help, errors and unusual forms have one implementation.
+declarations as `engine_cmd.flags.Parser`. It either returns the same result, or returns None so
+that the caller uses the full parser. Help, errors and unusual forms thus have only one
+implementation.
 """
 
 from __future__ import annotations
@@ -11,9 +12,11 @@ from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, Any, Callable, Container, Iterator
 
 STDOUT_NAMES = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
-"""Paths that mean standard output; the full parser accepts or refuses them."""
+"""Paths that mean standard output. A command line with one of them is left to the full parser,
+which decides whether it is allowed."""
 DESCRIBE = "\0describe"
-"""The argument with which `command_tree` calls a verb; no command line can contain it."""
+"""Special argument that makes a command describe itself instead of running (see `command_tree`). It
+contains a NUL, so no real command line has it."""
 
 
 class _Option(Record):
@@ -36,7 +39,8 @@ else:
 
 
 class PlainParser:
-    """Parser of options, and of positional arguments that stand together."""
+    """Fast parser for simple command lines: options, and positional arguments that are not
+    interrupted by options."""
 
     def __init__(self) -> None:
         self._defaults: dict[str, Any] = {}
@@ -51,7 +55,8 @@ class PlainParser:
         self._positionals.append(name)
 
     def positionals(self, name: str, metavar: str, help_text: str) -> None:
-        """Add the last positional argument, a list of one or more words. Every parser needs it."""
+        """Add the last positional argument, a list of one or more words. Every `PlainParser` must
+        have one."""
         self._list_name = name
 
     def flag(self, name: str, help_text: str) -> None:
@@ -90,7 +95,7 @@ class PlainParser:
             self._required.add(name)
 
     def hidden_option(self, name: str) -> None:
-        """Add an option with a text, which the help does not show."""
+        """Add an option that takes a string, and that the help does not show."""
         self.option(name, "", default="")
 
     def repeatable(self, name: str, metavar: str, help_text: str = "", **details: Any) -> None:
@@ -123,7 +128,8 @@ class PlainParser:
         return Flags(**values)
 
     def _take_option(self, word: str, rest: Iterator[str], values: dict[str, Any]) -> bool:
-        """Store the value of an option; return whether it is known, ordinary and valid."""
+        """Store the value of the option `word` in `values`. Return False if the option is unknown,
+        invalid or unusual, so that the full parser must handle it."""
         if word in self._constants:
             dest, constant = self._constants[word]
             values[dest] = constant

@@ -1,7 +1,8 @@
-"""The pytest plugin: the fixtures `engine_store` and `engine_crash`, and the logs of a failure.
+"""The pytest plugin: provides the fixtures `engine_store` and `engine_crash`, and adds the store's
+logs to the report of a failed test.
 
-pytest loads it in every project that has engine installed. So it is outside the package `engine`,
-and imports that only when a test uses a fixture.
+pytest loads this module in every project that has engine installed. To keep that cheap, it lies
+outside the package `engine`, and imports that package only when a test uses a fixture.
 """
 
 from __future__ import annotations
@@ -20,8 +21,11 @@ MARKER = "engine_store(replicas=3, groups=0, redis=False, …): arguments for th
 
 
 def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
-    """Keep pytest from rewriting the assertions of engine, as it does in all packages that come
-    with a plugin: it would compile each module again. No public hook runs earlier."""
+    """Keep pytest from rewriting the assertions in engine's modules, which would compile each of
+    them again. pytest does that to every package that comes with a plugin.
+
+    This hook adds no option; it is used because no public hook runs earlier.
+    """
     getattr(pluginmanager.rewrite_hook, "_must_rewrite", set()).discard("engine")
 
 
@@ -31,7 +35,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def engine_store(request: pytest.FixtureRequest) -> Iterator[TemporaryStore]:
-    """A new `engine.testing.TemporaryStore`, with the arguments of the marker `engine_store`."""
+    """Provide a new `engine.testing.TemporaryStore` for one test. The marker `engine_store(...)`
+    sets its arguments."""
     from engine.testing import TemporaryStore
 
     marker = request.node.get_closest_marker("engine_store")
@@ -43,19 +48,22 @@ def engine_store(request: pytest.FixtureRequest) -> Iterator[TemporaryStore]:
 
 @pytest.fixture
 def engine_crash(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., CrashReport]:
-    """`engine_crash(folder, function, check=None)` tries a crash after each change that the
-    function makes to the folder, and fails the test unless the verdict is ok.
+    """Provide the function `engine_crash(folder, function, check=None)`, which tests `function` for
+    crash safety. It simulates a crash after each change that `function` makes to the folder, and
+    fails the test unless the verdict is ok.
 
-    The check may take one argument: the text that was printed before the crash. It fails by raising
-    an exception or returning False, and may otherwise return only None or True. A failure names a
-    folder with its state. The keywords `only`, `ignore`, `max_states`, `seed`, `workers`,
-    `timeout`, `failures` and `max_runs` are the flags of `engine crash`. `failures=True` calls the
-    function again with failed system calls and signals. The check then finds its exit code, which
-    is 1 after an exception, in the environment variable ENGINE_CRASH_EXIT_CODE.
+    `check` may take one argument: the text that was printed before the crash. It fails by raising
+    an exception or returning False, and may otherwise return only None or True. The report of a
+    failure names a folder with the state that failed.
 
-    Function and check may also be coroutine functions or commands. They run in forked processes, so
-    they see the test's variables but cannot change them, and have none of its threads. They must
-    open the folder's files themselves.
+    The keywords `only`, `ignore`, `max_states`, `seed`, `workers`, `timeout`, `failures` and
+    `max_runs` are the flags of `engine crash`. With `failures=True` the function is also run with
+    failing system calls and with signals. The check then finds the function's exit code (1 after an
+    exception) in the environment variable ENGINE_CRASH_EXIT_CODE.
+
+    `function` and `check` may also be coroutine functions or commands. They run in forked
+    processes, so they see the test's variables but cannot change them, and have none of its
+    threads. They must open the folder's files themselves.
     """
     from engine.testing.crash.fixture_aio import settings_for
     from engine.testing.crash.runner import run_crash_test

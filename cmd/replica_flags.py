@@ -64,7 +64,8 @@ def election_timeout_flag(parser: Parser) -> None:
 
 
 def election_timeout_arguments(flags: Namespace) -> list[str]:
-    """Return the arguments that pass `--election-timeout` on."""
+    """Return the arguments that pass `--election-timeout` on to a child process; none if the flag
+    was not given."""
     return [f"--election-timeout={flags.election_timeout}"] if flags.election_timeout else []
 
 

@@ -1,4 +1,5 @@
-"""Advice for a verb that is mistyped, belongs to another group, or has another name here."""
+""""Perhaps you mean …" advice for an unknown verb: one that is mistyped, belongs to another group,
+or is another program's name for a command."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""A text file that a verb reads: a path or stdin, compressed or not, in any encoding of Unicode."""
+"""Reader of a text file that a command takes as input: a path or stdin, compressed or not, in any
+encoding of Unicode."""
 
 from __future__ import annotations
 
@@ -25,17 +26,22 @@ from engine.mapreduce.inputs.input_files import HEAD_BYTES
 from engine_cmd.flags import standard_input
 
 CHARACTERS_MAX = 128 << 20
-"""Limit of the text that is in memory at once. The largest value fits, however it is escaped."""
+"""Maximum number of characters in one line, or in a file that is read whole. The store's largest
+value fits, however it is escaped."""
 _IN_MEMORY_BYTES = 1 << 20
 _SPARE_BYTES = 33 << 20
-"""Memory that a long line must leave, since a thread of ZeroMQ aborts the process without any.
-`malloc` would keep a smaller block for this thread."""
+"""Memory that must stay available while a very long line is read, since a ZeroMQ thread aborts the
+process if it runs out.
+
+It is tested by allocating a block of this size. The block must be this large, or `malloc` would
+keep it for this thread after it is freed.
+"""
 _BLOCK_CHARACTERS = 1 << 16
 _UNDECODED = re.compile("[\udc80-\udcff]")
 
 
 class _SourceFile(io.RawIOBase):
-    """A `Source` as a file."""
+    """Adapter that lets a `Source`, a stream of decompressed input, be read like a binary file."""
 
     def __init__(self, source: Source) -> None:
         self._source = source
@@ -50,9 +56,12 @@ class _SourceFile(io.RawIOBase):
 
 
 class TextFile(Closeable):
-    """A text that can be read several times; for that, a pipe is copied into a temporary file while
-    it is read. `path` is `-` for stdin. Raises UsageError, RefusedError beyond a limit, and
-    EngineError for damaged compressed data."""
+    """A text file that can be read several times, even if it is a pipe: a pipe is copied into a
+    temporary file while it is read.
+
+    `path` is `-` for stdin. Raises UsageError for unreadable input, RefusedError beyond a size
+    limit, and EngineError for damaged compressed data.
+    """
 
     def __init__(self, path: str) -> None:
         self.name = "stdin" if path == "-" else path
@@ -63,7 +72,8 @@ class TextFile(Closeable):
             raise self._unreadable(error) from None
         self._file: BinaryIO = file
         self._pipe: io.BufferedReader | None = None
-        """The pipe, until all of it is in `_file`."""
+        """The pipe that is being read; None for a regular file, and once all of the pipe has been
+        copied into `_file`."""
         self._reserve: DiskReserve | None = None
         if path == "-" or not os.path.isfile(path):
             self._pipe = file
@@ -97,7 +107,8 @@ class TextFile(Closeable):
             ) from None
 
     def _whole_file(self) -> BinaryIO:
-        """Return a file with all bytes that can seek, as a zip file needs."""
+        """Return a seekable file with the whole input, as reading a zip file requires. A pipe is
+        first read to its end."""
         if self._pipe is not None:
             deque(self._pieces(), 0)
         return self._file
@@ -159,7 +170,8 @@ class TextFile(Closeable):
             ) from None
 
     def _complete_long_line(self, block: str, text: IO[str], number: int) -> str:
-        """Return a block, which begins with line `number`, with the rest of its last line."""
+        """Read the rest of the unfinished last line of `block`, and return the completed block.
+        `number` is the line number at which the block begins, for error messages."""
         # Between the reads of a full pipe, a list of parts would fragment the heap and double it.
         data = bytearray(block, "utf-8", "surrogatepass")
         size = len(block) - block.rfind("\n") - 1

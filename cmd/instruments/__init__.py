@@ -1,1 +1,2 @@
-"""Verbs that measure, inject faults and check histories."""
+"""Commands that measure, inject faults and check histories: `bench`, `chaos`, `crash`, `verify`,
+`sim` and `playground`."""

@@ -1,4 +1,5 @@
-"""Checks of arguments that several instruments make before they start anything."""
+"""Checks of arguments that several testing and benchmark commands make before they start
+anything."""
 
 from __future__ import annotations
 
@@ -30,7 +31,8 @@ def require_program(command: list[str], verb: str) -> None:
 
 
 def require_page_path(path: str, head: str, subject: str, advice: str) -> None:
-    """Raise UsageError unless `--html` names a new file, or a page that begins with `head`."""
+    """Raise UsageError unless an HTML report can be written to `path`. An existing file may be
+    replaced only if it begins with `head`, which marks it as an earlier report."""
     from engine.web.job_report import is_replaceable
 
     folder = os.path.dirname(os.path.abspath(path))

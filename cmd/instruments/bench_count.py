@@ -1,4 +1,4 @@
-"""`engine bench count`: measures `engine count` with 1 to N workers, and names what limits it."""
+"""`engine bench count`: measures `engine count` with 1 to N workers, and finds its bottleneck."""
 
 from __future__ import annotations
 

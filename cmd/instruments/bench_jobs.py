@@ -24,7 +24,8 @@ WORKERS_MAX = 512
 
 
 class Row(Record):
-    """The arguments of one row of the table, with a value in the place of the parameter."""
+    """Settings for one row of a job's benchmark, with the value of `--parameter` already filled
+    in."""
 
     name: str
     flags: list[str]
@@ -53,8 +54,12 @@ def add_arguments(parser: Parser, default_rounds: str) -> None:
 
 
 class JobFlags:
-    """Receives the declarations of a command that runs a job. Its flags are checked as it would
-    check them, and collected for it in `job_flags`, except for those that are `left_out`."""
+    """Adapter that adds the flags of `mr run` or `count` to a benchmark's parser.
+
+    It has the methods of a `Parser`, so the commands' own declarations can be reused. The values
+    are checked as the command would check them, and collected in `job_flags` to be passed on to
+    each run. Flags in `left_out` are not added.
+    """
 
     def __init__(self, parser: Parser, left_out: Collection[str]) -> None:
         self._parser, self._left_out = parser, left_out
@@ -87,13 +92,15 @@ class JobFlags:
             self._parser.add_argument(name, dest="job_flags", **details)
 
     def _leave_out(self, *declaration: object) -> None:
-        """Ignore the inputs, `--resume` and `--force`."""
+        """Ignore a declaration that the benchmark does not pass on: the inputs, `--resume` and
+        `--force`."""
 
     positional = positionals = exclusive_flags = _leave_out
 
 
 def _worker_counts(text: str) -> list[int]:
-    """Parse a list, or N: all numbers up to 4, then the powers of two, and N."""
+    """Parse `--workers`. A list such as `2,8` is taken as it is. A single number N stands for 1 to
+    4, the powers of two, and N itself, as far as they do not exceed N."""
     try:
         counts = sorted(set(map(int_between(1, WORKERS_MAX), text.split(","))))
     except ArgumentTypeError as error:
@@ -105,7 +112,8 @@ def _worker_counts(text: str) -> list[int]:
 
 
 def run(flags: Namespace, kind: str, versions: Callable[[Row], list[JobProgram]]) -> int:
-    """Measure the programs that `versions` makes for each row; return the exit code."""
+    """Run the benchmark of a job, print its report, and return the exit code. `versions` returns
+    the programs to compare for one row."""
     from engine.bench.job_benchmark import JobBenchmark
     from engine.bench.job_inputs import find_books, write_text
     from engine.runtime.system import usable_cores
@@ -181,7 +189,8 @@ def _blank_report(flags: Namespace, kind: str, work: Path) -> Report:
 
 
 def _text_size(flags: Namespace, value: str, cores: int) -> int:
-    """Return the bytes of the text for a value of the series; 0 if the job has its own inputs."""
+    """Return the size in bytes of the text to generate, for this `value` of the parameter. Return 0
+    if the job has inputs of its own."""
     from engine.corpora.generate import parse_size
 
     if flags.inputs:

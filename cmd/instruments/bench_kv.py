@@ -217,7 +217,8 @@ def _open_target(flags: Namespace, stack: ExitStack) -> tuple[Target, TemporaryS
 def _blank_report(
     flags: Namespace, target: Target, temporary: TemporaryStore | None, warnings: list[str]
 ) -> Report:
-    """Return a report without figures. It needs the folder of the temporary store."""
+    """Return a report with the settings and the machine, but no results yet. Call it while the
+    temporary store exists, since it looks at that store's file system."""
     from engine.bench.machine import IN_MEMORY, describe_machine
     from engine.bench.results import Report
 

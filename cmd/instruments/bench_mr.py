@@ -1,4 +1,4 @@
-"""`engine bench mr`: measures a job with 1 to N workers, and names what limits it."""
+"""`engine bench mr`: measures a job with 1 to N workers, and finds its bottleneck."""
 
 from __future__ import annotations
 
@@ -75,7 +75,8 @@ def run(flags: Namespace) -> int:
 
 
 def _check_job(app: str) -> None:
-    """Refuse a name that cannot be that of a job. The user's code is imported only by the runs."""
+    """Raise an EngineError if `app` clearly does not name a job. It does not import the user's
+    code; only the measured runs do that."""
     from engine.mapreduce.loading.job_loader import find_job_class
 
     if app == "count":
@@ -89,7 +90,8 @@ def _check_job(app: str) -> None:
 
 
 def _is_plain_script(path: str) -> bool:
-    """Return whether a file certainly defines no subclass of a job. Importing it would run it."""
+    """Return whether a Python file certainly defines no job class, judging by its text. It is not
+    imported, because that would run it."""
     if not os.path.isfile(path) or not os.access(path, os.R_OK):
         return False
     with open(path, "rb") as file:

@@ -59,7 +59,8 @@ def check_page_path(flags: Namespace) -> None:
 
 
 def show_progress(text: str) -> None:
-    """Show what is being measured: in place on a terminal, otherwise as a line. "" erases it."""
+    """Show what is being measured. On a terminal the text replaces the previous one, and "" erases
+    it; otherwise each text is a new line."""
     from engine.mapreduce.monitoring.progress_bar import show_line
 
     show_line(text)
@@ -93,7 +94,8 @@ def print_report(flags: Namespace, report: Report) -> None:
 
 
 def print_markdown(head: list[str], tables: list[Table], findings: list[str]) -> None:
-    """Print tables between two lists of paragraphs."""
+    """Print a report as Markdown: the paragraphs `head`, then the tables, then the paragraphs
+    `findings`."""
     from engine.bench.markdown import escape_markdown, markdown_table
 
     blocks = ["\n".join(markdown_table(table)) for table in tables]
@@ -101,8 +103,8 @@ def print_markdown(head: list[str], tables: list[Table], findings: list[str]) ->
 
 
 def _write_page(path: str, report: Report) -> str | None:
-    """Return the path of the written page. A failure is a warning, so that the figures are not
-    lost."""
+    """Write the HTML report and return its path. If that fails, print a warning and return None, so
+    that the figures are still printed."""
     from engine.bench.page import render_page
     from engine.storage.files import write_atomically
 

@@ -35,7 +35,11 @@ def comparison_flags(parser: Parser) -> None:
 
 
 def comparison_of(flags: Namespace, is_compared: bool, advice: str) -> tuple[str, float]:
-    """Return the method and the relative threshold; `advice` says how to get a comparison."""
+    """Return the `--method` and the `--threshold`, as a fraction, with defaults applied.
+
+    Raises UsageError if either is given although nothing is compared. `advice` ends that message,
+    and says how to request a comparison.
+    """
     for name in () if is_compared else ("threshold", "method"):
         if getattr(flags, name) is not None:
             raise UsageError(f"--{name} is for a comparison: {advice}.")
@@ -62,7 +66,8 @@ def parse_parameter(text: str) -> Parameter:
 
 
 def parameter_of(flags: Namespace, texts: list[str]) -> Parameter:
-    """Return the parameter of the flags. Raises UsageError unless one of `texts` uses it."""
+    """Return the `--parameter`, or `NO_PARAMETER` without that flag. Raises UsageError if none of
+    `texts` contains its placeholder."""
     from engine.bench.growth import NO_PARAMETER
 
     if not flags.parameter:
@@ -104,7 +109,8 @@ def work_folder(scratch: str | None) -> Iterator[Path]:
 
 
 def finish(flags: Namespace, report: Report, interruption: KeyboardInterrupt | None) -> int:
-    """Print a report and return its exit code, or raise the interruption that has cut it short."""
+    """Print a benchmark's report and return its exit code. If the benchmark was interrupted, print
+    the partial report and raise `interruption`."""
     if interruption is not None:
         with suppress(OSError):  # the signal may have ended the reader of the output too
             print_report(flags, report)

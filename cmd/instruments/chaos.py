@@ -1,4 +1,5 @@
-"""`engine chaos`: chooses one of four tests by the command line; each has a parser of its own."""
+"""`engine chaos`: picks one of four modes from the command line, each with its own parser. They
+test the store, a replicated class, a program that uses the store, and a user's own server."""
 
 from __future__ import annotations
 
@@ -12,7 +13,7 @@ from engine_cmd.plain_flags import DESCRIBE
 
 
 def main(argv: list[str]) -> int:
-    """Do one run; the verdict is the exit code."""
+    """Run one fault test, and return the exit code of its verdict."""
     return run_check(_run, argv)
 
 
@@ -38,7 +39,8 @@ def _parsers() -> list[Parser]:
 
 
 def _has_positional(parser: Parser, words: list[str]) -> bool:
-    """Return whether a word is neither an option nor its value."""
+    """Return whether the command line has a positional argument: a word that is neither an option
+    nor an option's value."""
     is_value = False
     for word in words:
         if not is_value and not word.startswith("-") and word != DESCRIBE:

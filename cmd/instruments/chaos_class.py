@@ -1,4 +1,5 @@
-"""`engine chaos CLASS`: runs a replicated class under faults, with the class as its model."""
+"""`engine chaos CLASS`: runs a replicated class under faults, and checks its answers against a
+single, unreplicated object of the class."""
 
 from __future__ import annotations
 
@@ -29,8 +30,8 @@ passed, 1 if it failed, 5 if the calls or the faults tested nothing; see docs/st
 """
 SECONDS, REPLICAS = 20, 3
 FIRST_FAULTS = ("snapshot:all", "kill:leader")
-"""Faults with which a run begins: a replica that starts from a snapshot lacks all state that is
-kept outside of the object."""
+"""Faults with which every run begins. They restart a replica from a snapshot, which reveals state
+that the class keeps outside its object and so loses."""
 
 
 def parser() -> Parser:

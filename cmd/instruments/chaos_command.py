@@ -169,7 +169,8 @@ def _counted(error: str, count: int) -> str:
 
 
 def _causes(events: list[ClientEvent]) -> Iterator[str]:
-    """Yield the faults behind each kind of error, the latest first."""
+    """Yield report lines that list, for each kind of error that the program met, the faults that
+    caused it, the latest first."""
     for error in ERROR_NOUNS:
         if causes := Counter(one.fault for one in reversed(events) if one.error == error):
             shown = [*causes.items()][:CAUSES_SHOWN]

@@ -1,4 +1,5 @@
-"""`engine chaos --server`: tests a server that speaks Redis' protocol, or the cluster of a file."""
+"""`engine chaos --server`: injects faults into a user's own server that speaks Redis' protocol, or
+into a cluster that a Python file describes."""
 
 from __future__ import annotations
 
@@ -129,7 +130,8 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
 
 
 def _check_subject(parser: Parser, flags: Namespace, command: list[str]) -> None:
-    """Raise EngineError unless there is either a file or a command."""
+    """Raise EngineError unless the command line names exactly one thing to test: a cluster's Python
+    file, or a server's command."""
     if flags.file and (command or not flags.file.endswith(".py")):
         parser.error("give one FILE.py and no command, or else the server's command follows --")
     if not flags.file and not command:
@@ -171,7 +173,7 @@ def _list(kinds: list[str], as_json: bool) -> int:
 
 
 def _test(cluster: Cluster, settings: ServerSettings) -> ServerRun:
-    """Do the run, and print its faults."""
+    """Run the fault test, printing each fault as it is injected, and return the finished run."""
     from engine.testing.kill_tests.server_chaos.runner import ServerRun
 
     stop = Event()

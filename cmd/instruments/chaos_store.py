@@ -47,11 +47,13 @@ failed; docs/instruments/chaos.md lists the guarantees.
 """
 SECONDS, REPLICAS = 60, 5
 SHOWN_MAX = 10
-"""Maximum number of further violations, or reasons for an undecided run, that are printed."""
+"""Maximum number of violations, or of reasons for an undecided verdict, that are printed after the
+first."""
 REPLICA_COUNTS = (3, 5, 7)
 SECONDS_MAX = 86_400
 WINDOW_SECONDS_MAX = (0.8, 3.0)
-"""Maximum duration of a fault in a short run and in a long one: many faults, or long ones."""
+"""Lower and upper bound for the maximum duration of one fault, which grows with the length of the
+run. A short run thus still has many faults, and a long run has long ones."""
 WINDOWS_PER_RUN = 40
 
 
@@ -63,7 +65,8 @@ def parser() -> Parser:
 
 
 def add_flags(parser: Parser, seconds: int, replicas: int) -> None:
-    """Add the flags for a store or a class. `configure` applies the defaults."""
+    """Add the flags that the tests of the store and of a replicated class share. `seconds` and
+    `replicas` are the defaults that the help shows; `configure` applies them."""
     add_common_flags(parser, str(seconds), replicas, "the history, the plan and the logs")
     parser.option("--plan", "FILE", "replay the faults of another run", default="")
     parser.option("--unsafe", "SWITCH", "disable a safety mechanism of the store", default="")
@@ -114,7 +117,8 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
 
 
 def run_until_signal(chaos: ChaosRun) -> list[int]:
-    """Do a run, and return the signals that have ended it."""
+    """Run a fault test until it ends or SIGINT or SIGTERM stops it. Return the signals that
+    arrived, if any."""
     ended_by, config = stop_on_signals(chaos.stop), chaos.config
     print_progress(f"seed {config.seed}, {config.replicas} replicas, in {config.folder}")
     chaos.run()
@@ -129,7 +133,8 @@ def make_report(
     summary: str,
     details: Iterable[str],
 ) -> FaultReport:
-    """Return the report of a store or a class. Its reason is the summary with the first problem."""
+    """Build the report of a fault test of the store or of a class. Its headline is `summary`,
+    followed by the first problem found, if any."""
     result, seed, is_replay = chaos.report(), chaos.config.seed, not chaos.config.seconds
     error, *others = dict.fromkeys(result["violations"] or result["undecided"] or [None])
     result |= {"error": error, "dir": result["dir"] if folder else None}

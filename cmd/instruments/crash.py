@@ -1,4 +1,5 @@
-"""`engine crash`: tries a kill and power losses after each change of a program to its files."""
+"""`engine crash`: simulates a kill and power losses after each change that a program makes to its
+files, and checks what would be left."""
 
 from __future__ import annotations
 
@@ -108,7 +109,8 @@ def _crash(argv: list[str]) -> int:
 
 
 def _evidence(flags: Namespace, folder: str) -> EvidenceFolder:
-    """Return the place for failed states, outside the tested folder. Raises EngineError."""
+    """Return the folder in which the states that failed their check are saved. It is outside the
+    tested `folder`. Raises EngineError."""
     from engine.testing.crash.folders import is_within
 
     given, tested = flags.evidence or ("." if flags.replay else ""), os.path.realpath(folder)
@@ -121,7 +123,8 @@ def _evidence(flags: Namespace, folder: str) -> EvidenceFolder:
 
 
 def _settings(flags: Namespace, command: list[str]) -> CrashSettings:
-    """Check the command line before anything runs. Raises EngineError."""
+    """Check the command line before anything runs, and return the test's settings. Raises
+    EngineError."""
     require_program(command, "engine crash --dir data")
     folder, *others = flags.dir
     if others:

@@ -1,4 +1,5 @@
-"""`engine mr chaos`: runs a job under kills and pauses, and compares its outputs."""
+"""`engine mr chaos`: runs a job while its processes are killed and paused, and compares the output
+with that of an undisturbed run."""
 
 from __future__ import annotations
 
@@ -101,7 +102,8 @@ def _run(argv: list[str]) -> int:
 
 
 def _fault_counts(report: dict[str, Any]) -> list[str]:
-    """Return how many faults have hit in each phase. Their order matters only after a failure."""
+    """Return the lines of a table that counts the kills and pauses in each phase of the job. A
+    successful test shows this instead of listing every fault."""
     from engine.testing.kill_tests.job_chaos.fault_plan import POINTS
 
     hits = [fault for run in report["runs"] for fault in run["faults"] if fault["hit"]]
@@ -116,7 +118,8 @@ def _fault_counts(report: dict[str, Any]) -> list[str]:
 
 
 def _faults(report: dict[str, Any]) -> Iterator[str]:
-    """Yield the faults of the last seed, which is the one that has failed, if any has."""
+    """Yield a report line for each fault of the last seed. If the test failed, that is the failing
+    seed."""
     for run in report["runs"]:
         if run["seed"] != report["runs"][-1]["seed"]:
             continue

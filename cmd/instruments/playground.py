@@ -42,7 +42,8 @@ def main(argv: list[str]) -> int:
 
 
 def _run_in_keeper(argv: list[str]) -> int:
-    """Start the server as the child of a keeper, which cleans up however either of them ends."""
+    """Run the playground's server under a `Keeper`, a helper process that ends all processes and
+    removes their files, however this command or the server ends."""
     from engine.kv.admin.lifecycle import SignalReceiver
     from engine.testing.chaos.keeper import Keeper
     from engine.waiting import wait_until

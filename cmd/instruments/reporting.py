@@ -1,4 +1,8 @@
-"""The command line's side of `engine.testing.fault_report`, whose docstring has an example."""
+"""Flags and output that all fault tests share: `--evidence`, `--patience`, the report, and the
+command that repeats a run.
+
+`engine.testing.fault_report` defines the report, and shows an example.
+"""
 
 from __future__ import annotations
 
@@ -25,10 +29,11 @@ def patience_flag(parser: Parser) -> None:
 
 
 def repeat_command(parser: Parser, argv: list[str], **changes: object) -> str:
-    """Return the line for a shell that runs a test again, with all that follows `--` in `argv`.
+    """Return the shell command that repeats a test: the command line `argv`, including what follows
+    `--`, with some options changed.
 
-    The keywords name options that have a value. They replace it, or with None remove the option.
-    `--evidence` is always removed, since that folder is in use now.
+    Each keyword sets the value of that option, or with None removes it. `--evidence` is always
+    removed, since its folder is already in use.
     """
     verbs = takewhile(lambda word: word.isalpha() and word.islower(), parser.prog.split()[1:])
     end = argv.index("--") if "--" in argv else len(argv)

@@ -1,4 +1,5 @@
-"""Exit codes of commands whose code 1 is a verdict, such as "not linearizable"."""
+"""Exit codes and error handling for commands whose exit code 1 is a verdict, such as "not
+linearizable", and so must not also mean that the command failed."""
 
 from __future__ import annotations
 
@@ -12,13 +13,17 @@ EXIT_CODES = {"ok": 0, "failed": 1, "undecided": OutcomeUnknown.exit_code}
 
 
 class CheckFailed(EngineError):
-    """The check itself has failed, which says nothing about its subject."""
+    """The test itself could not be carried out, so there is no verdict on what it tests."""
 
     exit_code = 70  # EX_SOFTWARE of sysexits.h
 
 
 def run_check(check: Callable[[list[str]], int], argv: list[str]) -> int:
-    """Return the exit code of a check. Its errors, bugs included, never have the code 0 or 1."""
+    """Run a testing command, and return its exit code.
+
+    Errors, even bugs, are raised with an exit code other than 0 or 1, so that they cannot be
+    mistaken for a verdict.
+    """
     try:
         code = check(argv)
         sys.stdout.flush()
@@ -46,9 +51,10 @@ class StoppedBySignal(KeyboardInterrupt):
 
 
 def stop_on_signals(stop: Callable[[], None]) -> list[int]:
-    """Call `stop` at the first signal, and exit at once at the next one.
+    """Install handlers that call `stop` at the first SIGINT or SIGTERM, so that the test can clean
+    up. A second signal ends the process at once.
 
-    A clean stop frees memory and processes. Returns a list, which gets the signals that arrive.
+    Return a list to which the received signal is appended.
     """
     import signal
 

@@ -42,17 +42,19 @@ and 5 if no entry was committed.
 """
 MODELS = ("register", "append", "versioned", "lock")
 STORE = "store"
-"""Model for groups of keys of the key/value store; it runs in Python."""
+"""Name of the model that checks operations on groups of keys of engine's store. Unlike the other
+named models it runs in Python."""
 VIOLATION_CODE = 1
 UNDECIDED_CODE = OutcomeUnknown.exit_code
 VIOLATIONS_SHOWN_MAX = 10
 """Number of violations to print; later ones are often consequences of the first."""
 CONFIGURATIONS_MAX = 50_000_000
-"""Limit for one key: 5 to 10 GB of memory, and minutes of searching."""
+"""Maximum number of search states that the checker visits for one key. Reaching it takes 5 to 10 GB
+of memory, and minutes."""
 
 
 class ModelNames(tuple[str, ...]):
-    """Choices of `--model`: these names, and that of any class."""
+    """Choices of `--model`: a tuple of model names that also accepts any `FILE.py:Class`."""
 
     __slots__ = ()
 
@@ -110,7 +112,8 @@ def _check_history(flags: Namespace) -> int:
 
 
 def _missing_evidence(operations: Sequence[Operation], model: Model) -> str | None:
-    """Return why no service could have failed with this history, or None."""
+    """Return why this history proves nothing, because even a broken service would pass with it; or
+    None if it has results to check."""
     from engine.verify.models import IGNORED, PUT_RESULT
 
     def is_checked(operation: Operation) -> bool:

@@ -1,1 +1,1 @@
-"""Verbs of the teaching services."""
+"""Commands of the teaching services in `engine.labs`: `lock`, `view`, `pb` and `disk`."""
