@@ -94,7 +94,7 @@ def main(argv: list[str]) -> int:
     """Print the completion script for a shell, or with `--line` the completions for a command
     line."""
     parser = Parser(prog="engine completion", description=DESCRIPTION)
-    parser.add_argument("shell", nargs="?", choices=SCRIPTS)
+    parser.add_argument("shell", nargs="?", choices=SCRIPTS, help="the shell that will load it")
     parser.hidden_option("--line")
     flags = parser.parse_args(argv)
     if flags.line:

@@ -64,28 +64,49 @@ def count_arguments(parser: Declarations) -> None:
     parser.positionals("inputs", "INPUT", help_text)
     help_text = "write the table to a .csv, .tsv, .jsonl or .parquet file or URL; - is stdout"
     parser.option("--out", "FILE", help_text)
-    help_text = f"rows of each group, or all (default: {PRINTED_ROWS}; with --out, all)"
+    help_text = (
+        f"keep the first K rows (of each group, with --by), or `all` (default: {PRINTED_ROWS}; "
+        "with --out, all)"
+    )
     parser.option("--top", "K", help_text, type=_top)
-    parser.repeatable("--against", "INPUT", "compare with this corpus, by log-likelihood")
+    parser.repeatable(
+        "--against",
+        "INPUT",
+        "rank words by how much their frequency differs from that in this corpus "
+        "(log-likelihood); repeatable",
+    )
     parser.flag("--collocations", "rank pairs of neighbouring words by log-likelihood")
-    help_text = "leave out what occurs in less than K documents"
+    help_text = "leave out words and phrases that occur in fewer than K documents"
     parser.option("--min-documents", "K", help_text, type=positive_int, default=1)
-    parser.option("--html", "FILE", "write a page with the top words and the Zipf plot")
-    help_text = "csv, tsv, jsonl or parquet (default: by the name of --out); alone, for stdout"
+    parser.option("--html", "FILE", "write an HTML page with the top words and a Zipf plot")
+    help_text = (
+        "format of the table: csv, tsv, jsonl or parquet (default: from the extension of --out). "
+        "Without --out, the table goes to stdout"
+    )
     parser.option("--format", "NAME", help_text, dest="output_format", default="")
-    help_text = "gzip, bz2, xz or zstd (default: by the name of --out)"
+    help_text = (
+        "compress the table with gzip, bz2, xz or zstd (default: from the extension of --out)"
+    )
     parser.option("--compress", "NAME", help_text, default="")
-    parser.flag("--spreadsheet", "write CSV for Excel and LibreOffice, in which text stays text")
+    parser.flag(
+        "--spreadsheet",
+        "write CSV that Excel and LibreOffice open without turning words into numbers or formulas",
+    )
     parser.exclusive_flags(
-        {"--resume": "resume a killed count", "--force": "replace an existing file"}
+        {
+            "--resume": "continue a count that was killed",
+            "--force": "replace an existing output file",
+        }
     )
     reading_arguments(parser)
     place_arguments(parser)
-    help_text = "tasks that add up the counts (default: number of cores; on Spark 10)"
+    help_text = "number of tasks that add up the counts (default: number of cores; on Spark 10)"
     parser.option("--reducers", "R", help_text, type=positive_int, default=0)
     help_text = "folder for temporary files, on Spark also a URL (default: beside --out)"
     parser.option("--scratch", "DIR", help_text)
-    parser.switch("--progress", "progress and time left on stderr (default: if it is a terminal)")
+    parser.switch(
+        "--progress", "show progress and time left on stderr (default: if stderr is a terminal)"
+    )
 
 
 def _top(text: str) -> int:

@@ -40,7 +40,7 @@ class Finding(NamedTuple):
 def main(argv: list[str]) -> int:
     """Run all checks and print them. Returns 1 if one of them fails."""
     parser = Parser(prog="engine doctor", description="Check this installation and machine.")
-    parser.flag("--json", "one JSON object")
+    parser.flag("--json", "print the results as one JSON object")
     as_json = parser.parse_args(argv).json
     findings = {name: run_check(check) for name, check in CHECKS.items()}
     if as_json:

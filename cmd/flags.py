@@ -268,7 +268,8 @@ def serve_flags(parser: Parser) -> None:
     parser.option(
         "--listen",
         "ENDPOINT",
-        "ipc:///PATH in a private folder, or tcp://127.0.0.1:PORT (default: a new socket)",
+        "address to listen at: ipc:///PATH in a private folder, or tcp://127.0.0.1:PORT (default: "
+        "a new socket)",
         default="ipc://*",
     )
     parser.flag("--json", "print one JSON object when the server is ready")
@@ -319,13 +320,20 @@ def folder_flag(parser: Parser, help_text: str, names: Iterable[str] = EXISTING_
 
 def connection_flags(parser: Parser, made: str) -> None:
     keys_flag(parser, "token")  # both flags set the same value
-    parser.option("--token", "FILE", f"token file for tcp{made}", default=argparse.SUPPRESS)
-    help_text = "connect to ADDRESS through WAY, a proxy or tunnel; repeatable"
+    parser.option(
+        "--token",
+        "FILE",
+        f"file with the secret that protects tcp on 127.0.0.1{made}",
+        default=argparse.SUPPRESS,
+    )
+    help_text = "reach ADDRESS by connecting to WAY, the address of a proxy or tunnel; repeatable"
     parser.repeatable("--via", "ADDRESS=WAY", help_text, type=address_mapping)
 
 
 def keys_flag(parser: Parser, dest: str) -> None:
-    help_text = "key folder, for tcp between hosts (`engine keys`; default: $ENGINE_KEYS)"
+    help_text = (
+        "key folder from `engine keys`, needed for tcp between hosts (default: $ENGINE_KEYS)"
+    )
     folder = os.environ.get("ENGINE_KEYS") or None
     parser.option("--keys", "DIR", help_text, type=keyring_path, dest=dest, default=folder)
 

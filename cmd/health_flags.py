@@ -24,21 +24,21 @@ def serve_flag(parser: Parser) -> None:
 
 
 def up_flag(parser: Parser) -> None:
-    _health_flag(parser, "for replica 1 at this port, for replica 2 at the next one, and so on")
+    _health_flag(parser, "(replica 1 at this port, replica 2 at the next one, and so on)")
 
 
 def group_flag(parser: Parser) -> None:
     _health_flag(
         parser,
-        f"for group 1 from this port on, for each further group {GROUP_PORTS} ports later, and for "
-        f"the controller {CONTROLLER_PORTS} ports after group 1",
+        f"(the replicas of group 1 from PORT on, those of the controller from PORT + "
+        f"{CONTROLLER_PORTS}, of group 2 from PORT + {GROUP_PORTS}, and so on)",
     )
 
 
 def _health_flag(parser: Parser, where: str) -> None:
     help_text = (
-        f"serve /health and /ready over HTTP {where}; 0 for any free port. HOST is 127.0.0.1 by "
-        "default, and 0.0.0.0 for probes from other machines"
+        f"serve /health and /ready over HTTP {where}. PORT 0 picks a free port. HOST is 127.0.0.1 "
+        "by default; give 0.0.0.0 to allow probes from other machines"
     )
     parser.option("--health", "[HOST:]PORT", help_text)
 

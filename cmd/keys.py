@@ -25,9 +25,9 @@ examples, on each of the hosts n1, n2 and n3:
   engine keys user add carol --role write --dir keys  # for the Redis port
   engine kv serve --dir n1 --keys keys --listen tcp://10.0.0.1:7000 …
 
-Roles: replicas and coordinators are servers; workers join a coordinator; clients read and write;
-readers only read from a store; admins also read the status of replicas and change members. Each
-server must list its own key.
+Roles: replicas and coordinators are servers. Workers join a coordinator. Clients read and write,
+and readers only read from a store. Admins are clients that may also read the status of replicas and
+change members. Each server must allow its own key too.
 """
 
 HEAD = """\
@@ -71,13 +71,17 @@ def new(argv: list[str]) -> int:
 def allow(argv: list[str]) -> int:
     """allow a key as replica, client, …"""
     parser = KEYS.parser("allow", "Allow a key, or change the role of an allowed one.")
-    parser.add_argument("folder", metavar="KEYS")
+    parser.positional("folder", "KEYS", "key folder whose list of allowed keys is changed")
     parser.add_argument("public", metavar="PUBLIC", help="public key file, or its 64 hex digits")
-    parser.option("--role", "ROLE", ", ".join(_roles()), required=True)
+    parser.option("--role", "ROLE", f"the key's role: {', '.join(_roles())}", required=True)
     parser.option("--name", "NAME", "name of the key (default: the one in the file)", default="")
-    help_text = "member ID of a replica; it can send messages only under this ID"
+    help_text = "member ID of the replica; the key can then send messages only under this ID"
     parser.option("--member", "N", help_text, type=non_negative_int, default=0)
-    parser.repeatable("--at", "HOST[:PORT]", "address of a server (default: any); repeatable")
+    parser.repeatable(
+        "--at",
+        "HOST[:PORT]",
+        "accept this server's key only at this address (default: at any); repeatable",
+    )
     flags = _parse(parser, argv)
     from engine.wire.keyring import Allowed, check_name
 
@@ -108,7 +112,7 @@ def allow(argv: list[str]) -> int:
 def revoke(argv: list[str]) -> int:
     """revoke a key and close its connections"""
     parser = KEYS.parser("revoke", "Revoke a key and close its connections.")
-    parser.add_argument("folder", metavar="KEYS")
+    parser.positional("folder", "KEYS", "key folder whose list of allowed keys is changed")
     parser.add_argument(
         "who", metavar="WHO", help="name of the key, its public key file, or its 64 hex digits"
     )
@@ -134,7 +138,7 @@ def revoke(argv: list[str]) -> int:
 def list_(argv: list[str]) -> int:
     """list allowed keys and their roles"""
     parser = KEYS.parser("list", "List allowed keys and their roles.")
-    parser.add_argument("folder", metavar="KEYS")
+    parser.positional("folder", "KEYS", "key folder")
     flags = _parse(parser, argv)
     from engine.wire.keyring import AllowList, check_key_folder
 

@@ -35,8 +35,13 @@ RANDOM_SECRET_BYTES = 24
 def add(argv: list[str]) -> int:
     """add a user with a secret"""
     parser = _parser("add", "Add a user. A random secret is generated and printed once.")
-    parser.add_argument("name", metavar="NAME")
-    parser.option("--role", "ROLE", "read, or write, which includes read", required=True)
+    parser.positional("name", "NAME", "name of the user")
+    parser.option(
+        "--role",
+        "ROLE",
+        "`read` for a user who may only read, or `write` for one who may also write",
+        required=True,
+    )
     parser.option(
         "--password", "-", "read the secret from stdin instead: one line of 16 characters or more"
     )
@@ -64,7 +69,7 @@ def add(argv: list[str]) -> int:
 def remove(argv: list[str]) -> int:
     """remove a user and close their connections"""
     parser = _parser("remove", "Remove a user and close their connections.")
-    parser.add_argument("name", metavar="NAME")
+    parser.positional("name", "NAME", "name of the user")
     flags = parser.parse_args(argv)
 
     def change(found: dict[str, User]) -> None:

@@ -28,7 +28,7 @@ GROUPS = {
     "jobs": {
         "count": "count the words of texts and documents, sorted by frequency",
         "mr": "MapReduce jobs: run, chaos, sequential, coordinator, worker, apps",
-        "data": "fetch the texts of the catalogue, or generate some",
+        "data": "download books to count, or generate text of any size",
     },
     "store": {
         "kv": "a replicated store: up, down, get, put, watch, status, backup, …",
@@ -39,7 +39,7 @@ GROUPS = {
     "instruments": {
         "bench": "measure and compare commands, jobs and stores",
         "chaos": "inject faults into a replicated store, and check its guarantees",
-        "crash": "crash a program after each change to its files, and check them",
+        "crash": "check what a crash can leave of a program's files",
         "verify": "check a history or traces: engine verify HISTORY --model register",
         "sim": "run a service in the simulator: engine sim mapreduce --seed 7",
         "playground": "kill replicas and workers from a web page, and watch the recovery",

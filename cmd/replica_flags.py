@@ -20,17 +20,22 @@ SEGMENT_VARIABLE = "ENGINE_SEGMENT_BYTES"
 
 def add_replica_flags(parser: Parser) -> None:
     """Add flags for the data folder, the endpoints and the timeouts."""
-    parser.option("--dir", "DIR", "made by `init`", required=True)
+    parser.option("--dir", "DIR", "the member's data folder, made by `init`", required=True)
     parser.option(
         "--initial",
         "MEMBER=ENDPOINT,…",
-        "founding members of the group; without it the member waits until it is added. After the "
-        "first start: addresses at which to look for members that have moved",
+        "at the first start, the founding members of the group; without them this member waits "
+        "until it is added. At later starts, new addresses of members that have moved",
         default="",
     )
     for name, users in (("listen", "peers"), ("clients", "clients"), ("admin", "operators")):
         socket = "admin" if name == "admin" else users
-        parser.option(f"--{name}", "ENDPOINT", f"for {users} (default: DIR/{socket})", default="")
+        parser.option(
+            f"--{name}",
+            "ENDPOINT",
+            f"address to listen at for {users} (default: DIR/{socket})",
+            default="",
+        )
     for name, users in (("", "peers"), ("-clients", "clients"), ("-admin", "operators")):
         help_text = f"address given to {users}, if it differs from the one this member listens on"
         parser.option(f"--advertise{name}", "ENDPOINT", help_text, default="")
@@ -40,7 +45,7 @@ def add_replica_flags(parser: Parser) -> None:
     election_timeout_flag(parser)
     health_flags.serve_flag(parser)
     help_text = (
-        "size to which log files grow, from 4 MiB at each start "
+        "maximum size of a log file; after each start the files begin at 4 MiB and double "
         f"(default: ${SEGMENT_VARIABLE}, or 64 MiB)"
     )
     parser.option("--segment-bytes", "N", help_text, type=non_negative_int)
@@ -58,7 +63,8 @@ def election_timeout_flag(parser: Parser) -> None:
     from engine.replica.election_timeout import ELECTION_SECONDS
 
     help_text = (
-        "replace a leader that is silent for 1 to 2 times as long: 0.05 to 600 (default: 0.15)"
+        "elect a new leader after a silence of 1 to 2 times SECONDS; from 0.05 to 600 (default: "
+        "0.15)"
     )
     parser.option("--election-timeout", "SECONDS", help_text, type=float_between(*ELECTION_SECONDS))
 

@@ -1,4 +1,4 @@
-""""Perhaps you mean …" advice for an unknown verb: one that is mistyped, belongs to another group,
+""" "Perhaps you mean …" advice for an unknown verb: one that is mistyped, belongs to another group,
 or is another program's name for a command."""
 
 from __future__ import annotations

@@ -38,7 +38,7 @@ examples:
   engine bench compare before.json after.json
 """
 COMPARE = """\
-Say which figures of B differ from those of A by more than the noise of their rounds.
+Compare two saved benchmark results, A and B, and say which figures differ by more than the noise.
 
 Exit codes: 0 nothing is worse, 1 something is worse, 5 the noise could hide a loss beyond the
 threshold, 70 the comparison itself failed."""
@@ -52,14 +52,14 @@ def run(argv: list[str]) -> int:
 
 
 def count(argv: list[str]) -> int:
-    """measure `engine count` with 1 to N workers, and name what limits it"""
+    """measure `engine count` with 1 to N workers, and find its bottleneck"""
     from engine_cmd.instruments.bench_count import add_arguments, run
 
     return _measure("count", add_arguments, run, argv)
 
 
 def mr(argv: list[str]) -> int:
-    """measure a job with 1 to N workers, and name what limits it"""
+    """measure a job with 1 to N workers, and find its bottleneck"""
     from engine_cmd.instruments.bench_mr import add_arguments, run
 
     return _measure("mr", add_arguments, run, argv)
@@ -90,14 +90,14 @@ def _measure(
 
 
 def compare(argv: list[str]) -> int:
-    """say what changed between two results by more than the noise"""
+    """compare two saved results, and say which figures really changed"""
     return run_check(_compare, argv)
 
 
 def _compare(argv: list[str]) -> int:
     parser = BENCH.parser("compare", COMPARE)
-    parser.positional("before", "FILE", "A, the earlier output of --json; - is stdin")
-    parser.positional("after", "FILE", "B, the later one; - is stdin")
+    parser.positional("before", "FILE", "result A: a benchmark's saved --json output; - is stdin")
+    parser.positional("after", "FILE", "result B, which is compared with A; - is stdin")
     threshold_flag(parser, THRESHOLD)
     format_flags(parser, "print one JSON object, also for errors")
     flags = parser.parse_args(argv)

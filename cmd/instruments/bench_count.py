@@ -15,9 +15,10 @@ if TYPE_CHECKING:
     from engine.bench.job_runs import JobProgram
 
 DESCRIPTION = """\
-Run `engine count` with 1 to N workers, in interleaved rounds after a warm-up, and name what limits
-it. Its tables are compared and deleted. Without INPUT it reads a generated text, or --books.
-Figures are medians, with half their range. `engine bench run` compares flags or releases.
+Run `engine count` with 1 to N workers, in interleaved rounds after a warm-up, and find its
+bottleneck. The tables of all runs are compared with each other, then deleted. Without INPUT it
+reads a generated text, or copies of --books. Each figure is the median of the rounds, ± half their
+range. To compare different flags or releases, use `engine bench run`.
 
 Exit codes: 0 all tables are equal, 1 they differ or the count failed."""
 EXAMPLES = """\
@@ -35,7 +36,7 @@ def add_arguments(parser: Parser) -> None:
     parser.usage = "%(prog)s [INPUT …] [OPTION …]"
     parser.set_defaults(app="count", against=None, threshold=None, method=None, profile=False)
     bench_jobs.add_arguments(parser, "5")
-    help_text = "write the table to a temporary file of this name, which gives its format"
+    help_text = "also measure writing the table, to a temporary file in the format of this name"
     parser.option("--out", "FILE", help_text, default="")
     parser.flag("--force", "has no effect, since each run has a new folder")
     count_arguments(bench_jobs.JobFlags(parser, LEFT_OUT))

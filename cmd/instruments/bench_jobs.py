@@ -38,16 +38,18 @@ def add_arguments(parser: Parser, default_rounds: str) -> None:
     help_text = "files, folders, archives, globs or URLs"
     inputs = parser.add_argument("inputs", nargs="+", default=[], metavar="INPUT", help=help_text)
     inputs.required = False  # with nargs *, no flag could precede an INPUT
-    help_text = "1 to N workers (default: number of cores), or a list such as 2,8"
+    help_text = "measure with 1 to N workers (default: number of cores), or with a list such as 2,8"
     parser.option("--workers", "N", help_text, type=_worker_counts)
-    help_text = f"runs for each number of workers (default: {default_rounds})"
+    help_text = f"number of runs for each number of workers (default: {default_rounds})"
     parser.option("--rounds", "N", help_text, type=int_between(1, 1000))
     help_text = (
-        "of the text, or a series such as 8M,16M,32M "
-        "(default: 256M to 1G to count words, by the cores; otherwise 16M)"
+        "size of the text that is made without INPUT, or a series such as 8M,16M,32M "
+        "(default: for a word count 256M to 1G, depending on the cores; otherwise 16M)"
     )
     parser.option("--size", "SIZE", help_text)
-    parser.option("--books", "DIR", "make the text from copies of these Gutenberg books")
+    parser.option(
+        "--books", "DIR", "make the text from copies of the books in DIR (see `engine data fetch`)"
+    )
     bench_rounds.parameter_flag(parser)
     help_text = "folder for the text, runs and outputs, which are deleted (default: $TMPDIR)"
     parser.option("--scratch", "DIR", help_text)

@@ -26,12 +26,13 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 DESCRIPTION = """\
-Load a temporary store, your own store or a Redis server, and print throughput and latencies.
-A client has one request outstanding. Each combination of the lists is one row of the result.
+Put load on a temporary store, your own store or a Redis server, and print throughput and latencies.
+Each client sends one request at a time. A LIST is separated by commas, and each combination of the
+listed values gives one row of the result.
 
 On your own server, only keys below a new prefix are written, and they are removed at the end.
 
-mixes (A, B, C and F have the shares of YCSB, but figures are not comparable):
+mixes (A, B, C and F are modelled on YCSB, but results are not comparable):
 """ + "".join(f"  {name}  {mix.summary}\n" for name, mix in MIXES.items())
 OUTSTANDING_BYTES_MAX = 256 << 20
 FAILOVER_RATE_MIN = 100
@@ -43,26 +44,37 @@ def add_arguments(parser: Parser) -> None:
     option, lists = parser.option, _list_of
     option("--cluster", "STORE", "load this store (default: a temporary one, not $ENGINE_CLUSTER)")
     option("--redis", "URL", "load this Redis server: redis[s]://[USER:PASSWORD@]HOST[:PORT][/DB]")
-    option("--mix", "LIST", "mixes (default: A,B,C,F)", type=lists(_one_of(MIXES)))
+    option(
+        "--mix",
+        "LIST",
+        "mixes of reads and writes, as listed above (default: A,B,C,F)",
+        type=lists(_one_of(MIXES)),
+    )
     help_text = "how keys are chosen: zipfian, uniform (default: zipfian)"
     option("--distribution", "LIST", help_text, type=lists(_one_of(DISTRIBUTIONS)))
     help_text = "sizes of values, such as 100,4K (default: 256)"
     option("--value-bytes", "LIST", help_text, type=lists(_value_bytes), default=[256])
     help_text = (
-        "numbers of clients (default: 1,16,64,256; 64 with --rate, --max-p99, --kill-leader)"
+        "numbers of clients (default: 1,16,64,256; 64 with --rate, --max-p99 or --kill-leader)"
     )
     option("--clients", "LIST", help_text, type=lists(int_between(1, 10_000)))
-    help_text = "operations a second; latencies count from the planned start (default: no limit)"
+    help_text = (
+        "send at these fixed rates, in operations a second; latency then counts from when a "
+        "request was due (default: as fast as possible)"
+    )
     option("--rate", "LIST", help_text, type=lists(int_between(1, RATE_MAX)), default=[0])
-    help_text = "search for the highest rate whose p99 is at most so many ms (default mix: A)"
+    help_text = "search for the highest rate whose p99 latency is at most MS ms (default mix: A)"
     option("--max-p99", "MS", help_text, type=float_between(0.001, 86_400_000))
     help_text = "number of keys (default: 10000)"
     option("--records", "N", help_text, type=int_between(1, 10_000_000), default=10_000)
-    help_text = f"the clients share at most so many connections (default: {CONNECTIONS})"
+    help_text = f"maximum number of connections, which the clients share (default: {CONNECTIONS})"
     option("--connections", "N", help_text, type=int_between(1, 10_000))
-    help_text = "time of a row in a round (default: 0.5; 2 with --rate, --max-p99, --kill-leader)"
+    help_text = (
+        "how long each row is measured in each round (default: 0.5; 2 with --rate, --max-p99 or "
+        "--kill-leader)"
+    )
     option("--seconds", "S", help_text, type=float_between(0.01, 86_400))
-    option("--rounds", "N", "rounds (default: 5)", type=int_between(1, 1000), default=5)
+    option("--rounds", "N", "number of rounds (default: 5)", type=int_between(1, 1000), default=5)
     parser.flag("--kill-leader", "kill the temporary store's leader in each round (default mix: A)")
     help_text = "replicas of each group of the temporary store (default: 3)"
     option("--replicas", "N", help_text, type=int_between(1, 9))

@@ -16,9 +16,10 @@ if TYPE_CHECKING:
     from engine.bench.job_runs import JobProgram
 
 DESCRIPTION = """\
-Run a job with 1 to N workers, in interleaved rounds after a warm-up, and name what limits it.
-Each run is a whole `engine mr run`, whose output is compared and deleted. Without INPUT the job
-reads a generated text, or --books. Figures are medians, with half their range.
+Run a job with 1 to N workers, in interleaved rounds after a warm-up, and find its bottleneck.
+Each run is a whole `engine mr run`. The outputs of all runs are compared with each other, then
+deleted. Without INPUT the job reads a generated text, or copies of --books. Each figure is the
+median of the rounds, ± half their range.
 
 Exit codes: 0 all outputs are equal, 1 they differ or the job failed. With --against, also 1 if the
 job is worse than that version, and 5 if the noise could hide a loss beyond the threshold."""
@@ -46,7 +47,7 @@ def add_arguments(parser: Parser) -> None:
     app = parser.add_argument("app", default="wordcount", metavar="APP", help=help_text)
     app.required = False  # with nargs ?, no flag could precede an INPUT
     bench_jobs.add_arguments(parser, "5, or as many as --against needs")
-    parser.option("--against", "APP", "compare with this version of the job")
+    parser.option("--against", "APP", "another version of the job, as the baseline to compare with")
     bench_rounds.comparison_flags(parser)
     parser.flag("--profile", "also show the job's own hottest functions")
     parser.option("--top", "K", SUPPRESS)

@@ -24,10 +24,13 @@ def report_flags(parser: Parser, kind: str) -> None:
     """Add `--json`, `--markdown`, `--html` and `--no-html`."""
     format_flags(parser, "print one JSON object, which `engine bench compare` reads")
     page = f"bench-{kind}.html"
-    help_text = f"the page with the plots; replaces only an earlier one (default: {page})"
+    help_text = (
+        "HTML page with the plots; an existing file is replaced only if it is such a page "
+        f"(default: {page})"
+    )
     group = parser.add_mutually_exclusive_group()
     group.add_argument("--html", metavar="FILE", help=help_text, dest="page", default=page)
-    group.add_argument("--no-html", action="store_true", help="write no page")
+    group.add_argument("--no-html", action="store_true", help="write no HTML page")
 
 
 def format_flags(parser: Parser, json_help: str) -> None:

@@ -30,7 +30,10 @@ VALUES_MAX = 100
 def comparison_flags(parser: Parser) -> None:
     """Add `--threshold` and `--method`."""
     threshold_flag(parser, None)
-    help_text = "compare in a duet, at once on one core, or in turns (default: duet if possible)"
+    help_text = (
+        "how to compare: duet runs the versions at the same time on one core, and turns runs them "
+        "one after the other (default: duet if possible)"
+    )
     parser.option("--method", "NAME", help_text, choices=("duet", "turns"))
 
 
@@ -47,7 +50,9 @@ def comparison_of(flags: Namespace, is_compared: bool, advice: str) -> tuple[str
 
 
 def parameter_flag(parser: Parser) -> None:
-    help_text = "measure with each value in the place of {NAME}, and show how time and memory grow"
+    help_text = (
+        "repeat the benchmark with each value in place of {NAME}, and show how time and memory grow"
+    )
     parser.repeatable("--parameter", "NAME=A,B,…", help_text, type=parse_parameter)
 
 

@@ -15,9 +15,9 @@ if TYPE_CHECKING:
     from engine.bench.command_runs import Command
 
 DESCRIPTION = """\
-Measure shell commands with all their processes, in rounds after a warm-up, and compare each with
-the first. They run in the current folder. {dir} stands for a new folder for each run, which is
-deleted afterwards. Figures are medians, with half their range.
+Measure shell commands, including their child processes, in rounds after a warm-up, and compare each
+with the first command. They run in the current folder. In a command, {dir} stands for a new folder
+that is deleted after the run. Each figure is the median of the rounds, ± half their range.
 
 Exit codes: 0 no command is worse than the first, 1 one is worse or --same-output has failed, 5 the
 noise could hide a loss beyond the threshold, 70 a command has failed."""
@@ -36,15 +36,24 @@ def add_arguments(parser: Parser) -> None:
     parser.positionals("commands", "COMMAND", "a shell command, in quotes")
     help_text = "run this before each run, untimed; give it once, or once for each command"
     parser.repeatable("--prepare", "COMMAND", help_text)
-    help_text = "a file, folder or glob whose size gives the MB/s; repeatable"
+    help_text = "a file, folder or glob that the commands read, for computing MB/s; repeatable"
     parser.repeatable("--input", "FILE", help_text)
-    parser.repeatable("--name", "TEXT", "once for each command (default: A, B and so on)")
-    parser.flag("--same-output", "all runs must print the same, and write the same into {dir}")
-    help_text = "runs of each command (default: 5, or as many as a comparison needs)"
+    parser.repeatable(
+        "--name",
+        "TEXT",
+        "name of a command in the report; give one for each (default: A, B and so on)",
+    )
+    parser.flag(
+        "--same-output",
+        "fail unless all runs print the same output and write the same files into {dir}",
+    )
+    help_text = "number of runs of each command (default: 5, or as many as a comparison needs)"
     parser.option("--rounds", "N", help_text, type=int_between(1, 1000))
     bench_rounds.parameter_flag(parser)
     bench_rounds.comparison_flags(parser)
-    parser.option("--scratch", "DIR", "place of the runs' folders and outputs (default: $TMPDIR)")
+    parser.option(
+        "--scratch", "DIR", "folder for the runs' temporary folders and outputs (default: $TMPDIR)"
+    )
 
 
 def run(flags: Namespace) -> int:

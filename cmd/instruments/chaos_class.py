@@ -18,15 +18,16 @@ from engine_cmd.instruments.reporting import print_report
 from engine_cmd.instruments.verdicts import StoppedBySignal
 
 DESCRIPTION = """\
-Run a replicated class under faults, with random calls. Its replicas must agree, and its answers
-must be those of a single object."""
+Run a replicated class under faults, with random calls. Its replicas must agree, and must answer
+as a single, unreplicated object would."""
 EXAMPLES = """\
 examples:
   engine chaos app.py:Counter
   engine chaos app.py:Bank --calls random_call --seed 7
 
-The replicas run in the folder of evidence, which must be on a disk. The exit code is 0 if the class
-passed, 1 if it failed, 5 if the calls or the faults tested nothing; see docs/store/library.md.
+The replicas keep their files in the evidence folder, which must be on a disk, not in memory. The
+exit code is 0 if the class passed, 1 if it failed, and 5 if the calls or the faults tested nothing;
+see docs/store/library.md.
 """
 SECONDS, REPLICAS = 20, 3
 FIRST_FAULTS = ("snapshot:all", "kill:leader")
@@ -40,7 +41,10 @@ def parser() -> Parser:
         prog="engine chaos CLASS", usage=usage, description=DESCRIPTION, epilog=EXAMPLES
     )
     parser.positional("name", "CLASS", "the replicated class: FILE.py:Class")
-    help_text = "function of its file that makes a call from a `Random` (default: by annotations)"
+    help_text = (
+        "function in the class's file that takes a `Random` and returns a call to make (default: "
+        "generate calls from the methods' annotations)"
+    )
     parser.option("--calls", "FUNCTION", help_text, default="")
     chaos_store.add_flags(parser, SECONDS, REPLICAS)
     parser.set_defaults(sharded=False)

@@ -45,8 +45,9 @@ examples:
   engine chaos --restart --check 'python audit.py' -- python app.py
   engine chaos --sharded --only kill,move --seed 7 -- pytest test_orders.py
 
-The exit code is 0 if the program met errors and succeeded, 1 if it or its check failed, 5 if it met
-none; docs/instruments/kill-tests.md lists the faults.
+The exit code is 0 if the program succeeded despite the errors that the faults caused, and 1 if it
+or its check failed. It is 5 if the program saw no such error, so that nothing was tested.
+docs/instruments/kill-tests.md lists the faults.
 """
 
 
@@ -56,8 +57,12 @@ def parser() -> Parser:
         prog="engine chaos -- COMMAND", usage=usage, description=DESCRIPTION, epilog=EXAMPLES
     )
     parser.flag("--restart", "also kill the program between requests, and start it again")
-    parser.option("--check", "COMMAND", "line for /bin/sh that checks the store at the end")
-    help_text = f"longest duration of a fault (default: {FAULT_SECONDS:g}; of an outage: 11)"
+    parser.option(
+        "--check", "COMMAND", "shell command that checks the store after the program has succeeded"
+    )
+    help_text = (
+        f"longest duration of a fault (default: {FAULT_SECONDS:g}, but 11 for the fault `outage`)"
+    )
     parser.option("--fault-seconds", "S", help_text, type=float_between(0.1, 600))
     parser.flag("--sharded", "use a sharded store, and also move its shards")
     add_common_flags(parser, "until the program ends", REPLICAS, "the replicas' logs")

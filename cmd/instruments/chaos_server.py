@@ -54,12 +54,12 @@ examples:
   engine chaos --server cluster.py --nodes 5 --only partition,kill
   engine chaos --server -- python server.py --port {port} --dir {dir}
 
-FILE has `command(node)`, which returns the program of a node, and a class `Client(node)` with
-`get(key)`, `put(key, value)` and optionally `cas(key, old, new)`. A node has number, name, host,
-port, peer_port, dir, shared_dir and cluster, the list of all nodes.
+FILE defines `command(node)`, which returns the command that starts a node, and a class
+`Client(node)` with `get(key)`, `put(key, value)` and optionally `cas(key, old, new)`. A node has
+the attributes number, name, host, port, peer_port, dir, shared_dir and cluster (all nodes).
 
-Instead, COMMAND starts one server that has GET and SET of Redis' protocol, at {port} and with its
-files in {dir}.
+Without FILE, COMMAND starts a single server that supports GET and SET of Redis' protocol. It must
+listen at {port} and keep its files in {dir}.
 
 The exit code is 0 for ok, 1 for failed, and 5 for undecided; see docs/instruments/clusters.md
 and docs/instruments/servers.md.
@@ -73,11 +73,11 @@ def parser() -> Parser:
     )
     help_text = "Python file with the command of a node, and a client"
     parser.add_argument("file", metavar="FILE", nargs="?", help=help_text)
-    parser.flag("--server", "choose this test")
-    help_text = f"number of nodes of a FILE, from 1 to {NODES_MAX} (default: {NODES})"
+    parser.flag("--server", "test your own server or cluster, instead of engine's store")
+    help_text = f"number of nodes in the cluster of FILE, from 1 to {NODES_MAX} (default: {NODES})"
     parser.option("--nodes", "N", help_text, type=int_between(1, NODES_MAX))
     help_text = (
-        "duration of the faults, if one round takes less "
+        "how long to inject faults; one whole round of faults runs in any case "
         f"(default: {SECONDS_OF_CLUSTER}; for one node: {SECONDS_OF_ONE_NODE})"
     )
     parser.option("--seconds", "S", help_text, type=int_between(1, 86_400))
@@ -90,7 +90,9 @@ def parser() -> Parser:
     parser.option("--fault-seconds", "S", help_text, type=float_between(0.1, 600))
     evidence_flag(parser, Old("--dir"), "the history and the logs")
     patience_flag(parser)
-    parser.flag("--list", "print the faults of one server, or those of the cluster of a FILE")
+    parser.flag(
+        "--list", "list the kinds of faults: for a single server, or with FILE for a cluster"
+    )
     parser.flag("--json", "print one JSON object, also for errors")
     return parser
 

@@ -41,9 +41,9 @@ examples:
   engine chaos --unsafe no-fsync --i-am-testing
   engine chaos --list
 
-The store runs in the folder of evidence, which must be on a disk. The exit code is 0 if the store
-kept its guarantees, 1 if it broke one, 5 if some of them could not be checked, 70 if the run itself
-failed; docs/instruments/chaos.md lists the guarantees.
+The store keeps its files in the evidence folder, which must be on a disk, not in memory. The exit
+code is 0 if the store kept its guarantees, 1 if it broke one, 5 if some of them could not be
+checked, and 70 if the run itself failed; docs/instruments/chaos.md lists the guarantees.
 """
 SECONDS, REPLICAS = 60, 5
 SHOWN_MAX = 10
@@ -59,7 +59,9 @@ WINDOWS_PER_RUN = 40
 
 def parser() -> Parser:
     parser = Parser(prog="engine chaos", description=DESCRIPTION, epilog=EXAMPLES)
-    parser.flag("--sharded", "test a sharded store; the faults of shards imply it")
+    parser.flag(
+        "--sharded", "test a sharded store; implied by faults that need shards, such as move"
+    )
     add_flags(parser, SECONDS, REPLICAS)
     return parser
 
@@ -68,15 +70,22 @@ def add_flags(parser: Parser, seconds: int, replicas: int) -> None:
     """Add the flags that the tests of the store and of a replicated class share. `seconds` and
     `replicas` are the defaults that the help shows; `configure` applies them."""
     add_common_flags(parser, str(seconds), replicas, "the history, the plan and the logs")
-    parser.option("--plan", "FILE", "replay the faults of another run", default="")
-    parser.option("--unsafe", "SWITCH", "disable a safety mechanism of the store", default="")
+    parser.option(
+        "--plan", "FILE", "replay the faults of another run, from its plan.json", default=""
+    )
+    parser.option(
+        "--unsafe",
+        "SWITCH",
+        "disable a safety mechanism of the store, to see that the test notices (see --list)",
+        default="",
+    )
     parser.flag("--i-am-testing", "required with --unsafe")
     parser.flag("--list", "print all faults and unsafe switches")
 
 
 def add_common_flags(parser: Parser, duration: str, replicas: int, evidence: str) -> None:
     """Add the flags of all modes that start replicas of engine."""
-    help_text = f"duration of the faults (default: {duration})"
+    help_text = f"how long to inject faults (default: {duration})"
     parser.option("--seconds", "S", help_text, type=int_between(1, SECONDS_MAX), default=0)
     parser.option("--seed", "N", "seed of the faults (default: random)", type=non_negative_int)
     help_text = f"number of replicas: 3, 5 or 7 (default: {replicas})"

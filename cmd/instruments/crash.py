@@ -29,11 +29,11 @@ examples:
   engine crash --dir data --check 'python load.py' --failures -- python save.py
   engine crash --dir out --only kill --html crash.html -- sh pipeline.sh
 
-The program and the check work on a copy at the path of the folder. The check
-reads on stdin what the program had printed before the crash, and finds its exit
-code in ENGINE_CRASH_EXIT_CODE. Each run for --failures repeats the program's
-effects outside the folder. The exit code is 0 for ok, 1 for failed, and 5 for
-undecided.
+The program and the check see a copy of the folder at the folder's own path. The
+check gets on stdin what the program had printed before the crash, and finds the
+program's exit code in ENGINE_CRASH_EXIT_CODE. --failures runs the program many
+times, so whatever it does outside the folder is repeated. The exit code is 0
+for ok, 1 for failed, and 5 for undecided.
 """
 
 
@@ -46,32 +46,65 @@ def _parser() -> Parser:
     parser = Parser(
         prog="engine crash",
         usage="%(prog)s --dir DIR [--check COMMAND] [OPTION …] -- COMMAND …",
-        description="Record what a program does to a folder, and check what a kill or a power\n"
-        "loss could leave after each operation.",
+        description="Record what a program does to a folder, and check each state in which a kill\n"
+        "or a power loss could leave it.",
         epilog=EXAMPLES,
     )
-    parser.repeatable("--dir", "DIR", "folder of the program's files; unchanged", required=True)
-    help_text = "shell command that must succeed in each state (default: run again, and compare)"
+    parser.repeatable(
+        "--dir",
+        "DIR",
+        "folder that the program writes to; the test works on a copy, and leaves it unchanged",
+        required=True,
+    )
+    help_text = (
+        "shell command that must succeed in each state that a crash can leave (default: run the "
+        "program again there, and compare the files with those of a run without a crash)"
+    )
     parser.option("--check", "COMMAND", help_text)
-    parser.repeatable("--ignore", "PATTERN", "without --check: files not to compare; repeatable")
+    parser.repeatable(
+        "--ignore",
+        "PATTERN",
+        "files to leave out of the comparison that is made without --check; repeatable",
+    )
     kinds = ",".join(KINDS)
-    parser.option("--only", "KINDS", f"kinds of crashes (default: {kinds})", default=kinds)
+    parser.option(
+        "--only", "KINDS", f"simulate only these kinds of crashes (default: {kinds})", default=kinds
+    )
     failures = ",".join(FAILURE_KINDS)
-    help_text = f"also try failed calls and signals; without KINDS: {failures}"
+    help_text = (
+        f"also run the program with failing system calls and signals (default KINDS: {failures})"
+    )
     parser.option("--failures", "KINDS", help_text, nargs="?", const=failures)
-    help_text = f"limit of the runs for --failures (default: {RUNS_MAX})"
+    help_text = f"maximum number of runs of the program for --failures (default: {RUNS_MAX})"
     parser.option("--max-runs", "N", help_text, type=int_between(1, 10**9))
-    count, help_text = int_between(1, 10**9), f"take a sample above it (default: {STATES_MAX})"
+    count, help_text = (
+        int_between(1, 10**9),
+        f"with more than N states, check only a sample (default: {STATES_MAX})",
+    )
     parser.option("--max-states", "N", help_text, type=count, default=STATES_MAX)
-    help_text = "seed of the sample and of torn sectors (default: 0)"
+    help_text = "seed for choosing the sample of states and the torn sectors (default: 0)"
     parser.option("--seed", "N", help_text, type=non_negative_int, default=0)
-    help_text = "checks at a time (default: one for each core)"
+    help_text = "number of checks that run at the same time (default: one for each core)"
     parser.option("--workers", "N", help_text, type=int_between(1, 512), default=0)
-    help_text = "seconds for the program and for each check, or never (default: by its usual time)"
+    help_text = (
+        "time limit in seconds for the program and for each check, or never (default: for a "
+        "check, 20 times its normal duration plus 30 s)"
+    )
     parser.option("--timeout", "S", help_text, type=seconds, default=0)
-    parser.option("--replay", "N", "leave state N in the folder crash-N", type=count, default=0)
-    evidence_flag(parser, Old("--out"), "that state, or one of each finding")
-    parser.option("--html", "FILE", "write a page with the timeline", dest="page")
+    parser.option(
+        "--replay",
+        "N",
+        "check only state N, and leave its files in the folder crash-N",
+        type=count,
+        default=0,
+    )
+    evidence_flag(parser, Old("--out"), "the state of --replay, or one state for each finding")
+    parser.option(
+        "--html",
+        "FILE",
+        "write an HTML page with the timeline of operations and crashes",
+        dest="page",
+    )
     parser.flag("--json", "print one JSON object, also for errors")
     return parser
 

@@ -23,18 +23,18 @@ from engine_cmd.layout import blank_line, table_lines
 from engine_cmd.mr.flags import fix_hash_seed, job_arguments, make_request
 
 DESCRIPTION = """\
-Run a job undisturbed, then with kills and pauses of its workers and its coordinator in every phase,
-then in experiments that find methods which are not deterministic, not associative, or keep state.
-All runs must give the same bytes and counters."""
+Run a job once without faults, and then with its workers and its coordinator killed and paused in
+every phase. Further runs, the experiments, find methods of the job that are not deterministic, are
+not associative, or keep state. All runs must give the same output bytes and counters."""
 EXAMPLES = """\
 examples:
   engine mr chaos my_job.py sample/
   engine mr chaos my_job.py sample/ --seed 7 --evidence run
   engine mr chaos wordcount texts --seeds 20 --json
 
-The job runs 15 to 30 times, so a sample of its input is best. The exit code is 0 if all results
-were equal, 1 if one differed, 5 if nothing could be shown or the job wrote twice to a file of its
-own, 70 if the job fails without faults.
+The job runs 15 to 30 times, so give it a small sample of its input. The exit code is 0 if all
+results were equal, 1 if one differed, and 70 if the job fails even without faults. It is 5 if the
+test was inconclusive, or if a repeated task wrote twice to a file outside the job's output.
 """
 
 
@@ -46,13 +46,16 @@ def main(argv: list[str]) -> int:
 def _parser() -> Parser:
     parser = Parser(prog="engine mr chaos", description=DESCRIPTION, epilog=EXAMPLES)
     parser.option("--seed", "N", "seed of the faults (default: random)", type=non_negative_int)
-    help_text = "number of seeds, from --seed upwards (default: 1)"
+    help_text = "repeat the test with N seeds, counting up from --seed (default: 1)"
     parser.option("--seeds", "N", help_text, type=int_between(1, 100_000), default=1)
     evidence_flag(parser, Old("--dir"), "the outputs that differ")
-    help_text = "worker processes (default: number of cores, at least 2)"
+    help_text = "number of worker processes (default: number of cores, at least 2)"
     parser.option("--workers", "N", help_text, type=int_between(1, 512))
-    parser.flag("--no-experiments", "only inject faults")
-    help_text = "a file, folder or glob beside the output to which the job may write twice"
+    parser.flag("--no-experiments", "only inject faults; skip the experiments on the job's methods")
+    help_text = (
+        "a file, folder or glob outside the output that the job writes to, and in which a "
+        "repeated task's duplicate writes are acceptable; repeatable"
+    )
     parser.repeatable("--may-repeat", "PATH", help_text)
     patience_flag(parser)
     job_arguments(parser, repeated=True)

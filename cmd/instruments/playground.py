@@ -19,22 +19,22 @@ if TYPE_CHECKING:
     from engine.playground.server import Playground
 
 DESCRIPTION = """\
-Start a store of three replicas and a long word count, and serve one page for both. Its buttons
-kill, pause and restart their processes, and it shows whether a write or a count was lost.
+Start a store of three replicas and a long word count, and serve one page for both. The page has
+buttons that kill, pause and restart the processes, and shows whether a write or a count was lost.
 
-The page is reachable only from this machine, with the token in the printed address. All processes
-and files end with this command (Ctrl-C)."""
+The page is reachable only from this machine, with the token in the printed address. Ctrl-C ends
+all processes and removes their files."""
 POLL_SECONDS = 0.1
 
 
 def main(argv: list[str]) -> int:
     """Run the playground until a signal ends it."""
     parser = Parser(prog="engine playground", description=DESCRIPTION)
-    help_text = "default: any free port"
+    help_text = "address of the page (default: any free port)"
     parser.add_argument("--listen", Old("--port"), metavar="127.0.0.1:PORT", help=help_text)
     help_text = "duration of an undisturbed round of the word count (default: 30)"
     parser.option("--round-seconds", "S", help_text, type=int_between(1, 300), default=30)
-    parser.flag("--json", "print one JSON object when it serves, errors too")
+    parser.flag("--json", "print one JSON object when the page is ready, also for errors")
     parser.hidden_option("--folder")
     parser.hidden_option("--owner")
     flags = parser.parse_args(argv)

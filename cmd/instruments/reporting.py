@@ -19,12 +19,14 @@ from engine_cmd.instruments.verdicts import EXIT_CODES
 
 def evidence_flag(parser: Parser, old: Old, contents: str) -> None:
     """Add `--evidence`, and its earlier spelling."""
-    help_text = f"a new folder for {contents} (default: only a failure leaves one)"
+    help_text = (
+        f"a new folder in which to keep {contents} (default: a folder is kept only after a failure)"
+    )
     parser.add_argument("--evidence", old, metavar="DIR", help=help_text, default="")
 
 
 def patience_flag(parser: Parser) -> None:
-    help_text = "multiply all timeouts by X, from 1 to 100"
+    help_text = "multiply all timeouts by X, from 1 to 100, for a slow or busy machine"
     parser.option("--patience", "X", help_text, type=float_between(1, 100), default=1.0)
 
 

@@ -26,9 +26,9 @@ usage: engine sim NAME --seed N [--seeds COUNT] [--steps M] [--with-bug BUG]
        engine sim NAME --hunt
 
 Run a service's own code in the simulator: network, disks, clocks and crashes are drawn from the
-seed, so a failed run can be repeated. The output is the table of events; its last line is their
-digest. NAME is mapreduce, locks, views, pb, raft, kv or shards; `engine sim NAME --help` lists
-the known bugs that can be patched in, and the faults that the service is not designed to survive.
+seed, so a failed run can be repeated. The output is a table of events, and ends with a digest of
+them. NAME is mapreduce, locks, views, pb, raft, kv or shards. `engine sim NAME --help` lists the
+bugs that can be planted, and the faults that the service is not designed to survive.
 """
 
 

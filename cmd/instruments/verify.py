@@ -36,7 +36,7 @@ docs/instruments/verify.md describes it, and the models. The exit code is 0 if i
 if it is not, and 5 if it has no result to check, or the time or memory limit was reached. If the
 check itself fails, the code is 70.
 
-The traces are those of all members of one Raft group, one file each; their grammar is in
+--trace takes one file for each member of a Raft group; the format is described in
 `engine/replica/event_trace.py`. The exit code is 0 if all safety rules hold, 1 if one is broken,
 and 5 if no entry was committed.
 """
@@ -70,17 +70,29 @@ def main(argv: list[str]) -> int:
 def _verify(argv: list[str]) -> int:
     parser = Parser(
         prog="engine verify",
-        description="Check whether a history is linearizable, or event traces of a Raft group.",
+        description="Check that a history is linearizable, or that the event traces of a Raft group "
+        "obey Raft's safety rules.",
         epilog=EXAMPLES,
     )
     help_text = "a file of JSON lines, or - for stdin"
     parser.add_argument("history", metavar="HISTORY", nargs="?", help=help_text)
     help_text = "sequential model of the service, or a replicated class as FILE.py:Class"
     parser.add_argument("--model", choices=ModelNames((*MODELS, STORE)), help=help_text)
-    parser.option("--trace", "FILE", "check event traces of all members instead", nargs="+")
+    parser.option(
+        "--trace",
+        "FILE",
+        "instead of a history, check the event traces of all members of a Raft group",
+        nargs="+",
+    )
     parser.option("--html", "OUT", "write an HTML page that shows a violation")
-    parser.option("--timeout", "S", "seconds, or never (default: 60)", type=seconds, default=60.0)
-    parser.flag("--json", "one JSON object, errors too")
+    parser.option(
+        "--timeout",
+        "S",
+        "time limit of the check in seconds, or never (default: 60)",
+        type=seconds,
+        default=60.0,
+    )
+    parser.flag("--json", "print one JSON object, also for errors")
     flags = parser.parse_args(argv)
     if flags.trace:
         if flags.history or flags.model or flags.html:

@@ -12,8 +12,9 @@ example, a group of three (R lists the client endpoints of all replicas):
   engine disk serve --dir a --replicas $R --index 0            # also b and c
   engine disk serve --dir a --replicas $R --index 0 --restart  # later starts
 
-A replica that is started with --restart and an empty folder has lost its disk. The others replace
-it and give it their data. If a majority has lost its disks, the group does not serve any more.
+A replica that is started with --restart and an empty folder has lost its disk. The other replicas
+admit it as a new member and send it their data. If a majority of the replicas lose their disks, the
+group stops serving.
 """
 
 
@@ -28,12 +29,15 @@ def serve(argv: list[str]) -> int:
     parser.option("--replicas", "ENDPOINT,…", help_text, required=True)
     help_text = "position of this replica in that list, from 0"
     parser.option("--index", "I", help_text, type=non_negative_int, required=True)
-    parser.flag("--restart", "the group is not new: an empty folder means a lost disk")
+    parser.flag(
+        "--restart",
+        "give this at every start but the group's first; an empty folder then means a lost disk",
+    )
     parser.option("--group", "N", "number of this group in a sharded store", type=non_negative_int)
     help_text = "client endpoints of the shard controllers, for --group"
     parser.option("--controllers", "ENDPOINT,…", help_text, default="")
     timing_flag(parser, for_tests=False)
-    parser.flag("--json", "print one JSON object when it serves")
+    parser.flag("--json", "print one JSON object when the replica is ready")
     connection_flags(parser, "; created if missing")
     flags = parser.parse_args(argv)
     from engine.labs.disk_replica import DiskReplica, peers_endpoint, serve_disk_replica

@@ -21,21 +21,22 @@ examples:
   export ENGINE_CLUSTER=ipc:///run/me/primary,ipc:///run/me/backup
   engine lock acquire printer && print && engine lock release printer
 
-acquire and release do not wait: the exit code is 3 if the lock was held (was free) already.
+acquire does not wait: it exits with 3 if the lock is already held. release exits with 3 if the lock
+is already free.
 """
 UNCHANGED = 3
 
 
 def serve(argv: list[str]) -> int:
-    """serve as primary or as backup, in memory, until a signal"""
-    parser = LOCK.parser("serve", "Serve locks as primary or as backup, until a signal.")
+    """run a lock server as primary or as backup; its state is in memory"""
+    parser = LOCK.parser("serve", "Run a lock server as primary or as backup, until it is stopped.")
     role = parser.add_mutually_exclusive_group(required=True)
     for name in ("primary", "backup"):
         help_text = f"serve as the {name}"
         role.add_argument(
             f"--{name}", action="store_const", const=name, dest="role", help=help_text
         )
-    parser.option("--peer", "ENDPOINT", "address of the backup, for a primary", default="")
+    parser.option("--peer", "ENDPOINT", "with --primary: the address of the backup", default="")
     serve_flags(parser)
     flags = parser.parse_args(argv)
     if flags.peer and flags.role == "backup":
@@ -60,14 +61,14 @@ def acquire(argv: list[str]) -> int:
 
 def release(argv: list[str]) -> int:
     """free a lock, even one that another client took"""
-    description = "Free a lock, even of another client: exit code 0 if it was held, 3 if not."
+    description = "Free a lock, even another client's: exit code 0 if it was held, 3 if not."
     return _change("release", description, argv)
 
 
 def _change(verb: str, description: str, argv: list[str]) -> int:
     parser = LOCK.parser(verb, description)
-    parser.add_argument("name", metavar="NAME")
-    flags = parse_client_flags(parser, argv, "addresses of the primary and the backup: A,B")
+    parser.positional("name", "NAME", "name of the lock")
+    flags = parse_client_flags(parser, argv, "addresses of the two servers, as PRIMARY,BACKUP")
     from engine.labs.locks.client import Locks
 
     servers = require_cluster(flags.cluster, "PRIMARY,BACKUP").split(",")

@@ -39,8 +39,10 @@ NO_KEY = 3
 
 
 def serve(argv: list[str]) -> int:
-    """serve in the role that the view service assigns, in memory, until a signal"""
-    parser = PB.parser("serve", "Serve in the role that the view service assigns, until a signal.")
+    """run a store server; its data is in memory"""
+    parser = PB.parser(
+        "serve", "Run a store server until it is stopped. The view service assigns its role."
+    )
     cluster_flag(parser, "the view service's address")
     serve_flags(parser)
     flags = parser.parse_args(argv)

@@ -20,8 +20,8 @@ examples:
 
 
 def serve(argv: list[str]) -> int:
-    """run the view service, in memory, until a signal"""
-    parser = VIEW.parser("serve", "Run the view service, until a signal.")
+    """run the view service; its state is in memory"""
+    parser = VIEW.parser("serve", "Run the view service until it is stopped.")
     serve_flags(parser)
     flags = parser.parse_args(argv)
     from engine.labs.views.process import serve as serve_views

@@ -50,8 +50,8 @@ class GroupIndex:
 
     Invariants, which `check` asserts:
 
-    * Each known entry has a position, a size, a term and a slot in `cached`. No entry is known at or
-      before the base.
+    * Each known entry has a position, a size, a term and a slot in `cached`. No entry is known at
+      or before the base.
     * Positions increase with the index, so the first one is the oldest that the group needs.
     * A cached entry has the term and the size that are recorded for its index.
     * `configs` are known entries, in order.
