@@ -126,7 +126,9 @@ def _count(flags: Namespace) -> None:
         flags.out = "-"
     if flags.out == "-" and flags.json:
         raise UsageError("The table and --json both need standard output; give --out FILE.")
-    flags.app, flags.out = "wordcount", flags.out and without_file_scheme(flags.out)
+    flags.app = "wordcount"
+    if flags.out:
+        flags.out = without_file_scheme(flags.out)
     counts = WordCounts(
         make_request(flags),
         tuple(flags.against),
@@ -136,7 +138,7 @@ def _count(flags: Namespace) -> None:
     file = None if flags.out is None else TableFile(counts, flags.top or None)
     if flags.html is not None:
         _check_page(flags, counts)
-    result = (file and file.path) or flags.html
+    result = file.path if file and file.path else flags.html
     if flags.resume and not result:
         raise UsageError("--resume needs the --out FILE or the --html of the killed count.")
     folder = WorkFolder(result, counts.requests[0])
@@ -198,7 +200,7 @@ def _print_result(
             print_notice(warning)
     if not first:
         print_notice(f"the table has no rows; {counts.advice_for_empty_table()}.")
-    places = {"table": file and file.path, "page": flags.html}
+    places = {"table": file.path if file else None, "page": flags.html}
     paths = {name: shown_path(path) for name, path in places.items() if path}
     summaries = counts.summaries
     if len(summaries) == 1 and not flags.resume:

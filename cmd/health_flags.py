@@ -56,7 +56,7 @@ def health_address(flags: Namespace, offset: int = 0) -> tuple[str, int] | None:
         raise UsageError(
             f"There is no port {port + offset} for {USERS}: give --health a lower one."
         )
-    return host, port and port + offset
+    return (host, port + offset) if port else (host, 0)
 
 
 def flags_of_group(flags: Namespace, group: int | None) -> list[str]:

@@ -80,4 +80,7 @@ def installation_problem(error: BaseException) -> str | None:
     if not isinstance(error, ImportError | AttributeError | TypeError):
         return None
     problem = dependency_problem()
-    return problem and f"{problem[0]}; run: {problem[1]}"
+    if problem is None:
+        return None
+    found, repair = problem
+    return f"{found}; run: {repair}"

@@ -53,7 +53,9 @@ def add_replica_flags(parser: Parser) -> None:
 
 def timing_flag(parser: Parser, *, for_tests: bool = True) -> None:
     """Add `--timing`. The profile `fixed` is only for engine's own tests, so it is not shown."""
-    choices = ["lan", "labs", *[Old("fixed")] * for_tests]
+    choices = ["lan", "labs"]
+    if for_tests:
+        choices.append(Old("fixed"))
     help_text = "timeout profile; labs has longer timeouts (default: lan)"
     parser.add_argument("--timing", choices=choices, default="lan", help=help_text)
 

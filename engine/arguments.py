@@ -21,7 +21,9 @@ def invalid_argument(name: str, expected: str, value: object) -> UsageError:
         text = " ".join(ascii(value).split())
     except ValueError:  # it has an integer with more digits than Python prints
         text = f"this huge {type(value).__name__}"
-    return UsageError(f"`{name}` must be {expected}, not {text[:80]}{'...' * (len(text) > 80)}.")
+    if len(text) > 80:
+        text = f"{text[:80]}..."
+    return UsageError(f"`{name}` must be {expected}, not {text}.")
 
 
 def as_integer(

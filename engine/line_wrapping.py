@@ -25,7 +25,7 @@ def display_width(text: str) -> int:
         return len(text)
     from unicodedata import combining, east_asian_width
 
-    return sum(1 + (east_asian_width(one) in "WF") for one in text if not combining(one))
+    return sum(2 if east_asian_width(one) in "WF" else 1 for one in text if not combining(one))
 
 
 def truncate(text: str, width: int) -> str:

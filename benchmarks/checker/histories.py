@@ -84,7 +84,8 @@ def valid_history(shape: Shape, seed: int = 0) -> list[Operation]:
         operations.append(Operation(client, kind, key, argument, called, end, None))
         if not is_lost or rng.random() < 0.5:
             effects.append((rng.randrange(called, returned), number))
-        heapq.heappush(idle, (returned, client + shape.clients * is_lost))
+        # A client that got no answer is replaced by one with a new number.
+        heapq.heappush(idle, (returned, client + shape.clients if is_lost else client))
     states: dict[str, Any] = {}
     for _, number in sorted(effects):
         operation = operations[number]

@@ -31,7 +31,9 @@ THRESHOLD = 0.05
 
 def pin(pids: Iterable[int], turn: int) -> None:
     """Move all threads of these processes to the core of a round, where the system allows it."""
-    for pid in pids if CAN_PIN else ():
+    if not CAN_PIN:
+        return
+    for pid in pids:
         with suppress(psutil.NoSuchProcess):
             for thread in psutil.Process(pid).threads():
                 with suppress(ProcessLookupError):

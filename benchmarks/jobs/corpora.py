@@ -180,7 +180,9 @@ class Corpora(TableWorkload):
         With `both`, `engine count` is measured too, and the target is lower.
         """
         title, name = f"{size_name(self.text.bytes)} in {what}", " ".join(program)
-        ours = [self.engine("engine", given), *[self.count(given)] * both]
+        ours = [self.engine("engine", given)]
+        if both:
+            ours.append(self.count(given))
         taking = [self.engine("P", self.text.inputs), *ours]
         if self.is_installed(program[0], package):
             files = len(list(forms.files_of(raw)))

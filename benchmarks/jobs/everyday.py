@@ -107,7 +107,8 @@ def table_input(job: str, size: int, work: Path) -> Inputs:
             encode = json.JSONEncoder(separators=(",", ":")).encode
             for order in orders(size // 62):
                 file.write(line := encode(dict(zip(names, order, strict=True))) + "\n")
-                passed += [line] * (order[3] >= 7500)
+                if order[3] >= 7500:
+                    passed.append(line)
             (work / "expected").write_text("".join(sorted(passed)))
     return Inputs((path,), work / "expected")
 

@@ -16,7 +16,8 @@ TEXT = "It was the best of times, it was the worst of times, it was the age of w
 
 def compute(units: float) -> None:
     for _ in range(round(units)):
-        ["".join(one for one in word if one.isalpha()).lower() for word in TEXT.split()]
+        for word in TEXT.split():
+            "".join(one for one in word if one.isalpha()).lower()  # only to take CPU time
 
 
 def sync(count: float, folder: str) -> None:

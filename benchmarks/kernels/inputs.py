@@ -107,10 +107,15 @@ def decode_page(has_dictionary: bool) -> Run:
     out, data = memoryview(bytearray(16 * 20_160)), memoryview(text())
     if has_dictionary:
         page = memoryview(b"\x06" + (b"\x7f" + data[:378]) * 40)  # runs of 504 indexes of 6 bits
-        run = repeat(100, parquet_pages.decode_indexes, page, data[:1024], out)
+        decode = repeat(100, parquet_pages.decode_indexes, page, data[:1024], out)
     else:
-        run = repeat(60, parquet_pages.decode_numbers, data[: 8 * 20_160], 8, False, out)
-    return lambda: run() or out
+        decode = repeat(60, parquet_pages.decode_numbers, data[: 8 * 20_160], 8, False, out)
+
+    def run() -> Any:
+        decode()
+        return out
+
+    return run
 
 
 @workload("parquet_pages.texts")
@@ -119,9 +124,12 @@ def decode_texts() -> Run:
     items = [word.encode()[:15] for word in text_words()[:20_000]]
     page = memoryview(b"".join(len(item).to_bytes(4, "little") + item for item in items))
     out, offsets = memoryview(bytearray(16 * 20_000)), memoryview(array("I", [0]) * 20_001)
-    return repeat(
-        15, lambda: parquet_pages.decode_texts(page, out) or parquet_pages.join_texts(out, offsets)
-    )
+
+    def run() -> Any:
+        parquet_pages.decode_texts(page, out)
+        return parquet_pages.join_texts(out, offsets)
+
+    return repeat(15, run)
 
 
 @workload("small_files.read")

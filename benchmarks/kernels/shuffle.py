@@ -71,7 +71,12 @@ def write(kind: str, aggregation: object = None) -> Run:
 @workload("shuffle.combine")
 def combine() -> Run:
     table = filled("text")
-    return lambda: table.combine(count_values) or table.pairs
+
+    def run() -> int:
+        table.combine(count_values)
+        return table.pairs
+
+    return run
 
 
 @cache
@@ -87,7 +92,12 @@ def reduce(kind: str, is_sum: bool = False) -> Run:
     loop = shuffle.ReduceLoop(
         reader, count_values, None, str, rows, rows.clear, None, reader.check, is_sum
     )
-    return lambda: loop.run() or (loop.groups and (loop.groups, rows))
+
+    def run() -> Any:
+        loop.run()
+        return (loop.groups, rows) if loop.groups else None
+
+    return run
 
 
 for codec in ("text", "integer", "tuple", "any"):
@@ -109,7 +119,7 @@ def merge() -> Run:
 @workload("shuffle.map_loop")
 def map_loop() -> Run:
     loop, some = shuffle.MapLoop(None, str), records("text")[:200]
-    return repeat(5, lambda: loop.feed(emit, "document", some) and loop.take())
+    return repeat(5, lambda: loop.take() if loop.feed(emit, "document", some) else None)
 
 
 @workload(
@@ -152,6 +162,6 @@ def fold_rows(kind: str, code: str) -> Run:
     def run() -> Any:
         groups = row_groups.RowGroups(count, count)
         is_divided = groups.divide(texts) and groups.divide(sizes)
-        return is_divided and (groups.sums(numbers), groups.best_rows(numbers, True))
+        return (groups.sums(numbers), groups.best_rows(numbers, True)) if is_divided else None
 
     return repeat(2, run)

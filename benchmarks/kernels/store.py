@@ -150,7 +150,13 @@ def crc(size: int, times: int) -> Run:
 @workload("checksum.digest")
 def blake2b() -> Run:
     digest = checksum.new_digest()
-    return lambda: repeat(3, digest.update, text())() or digest.digest()
+
+    def run() -> bytes:
+        for _ in range(3):
+            digest.update(text())
+        return digest.digest()
+
+    return run
 
 
 def log_records() -> tuple[bytearray, array[int]]:
@@ -204,7 +210,12 @@ def tickets() -> Run:
 @cache
 def echo() -> Run:
     pipe = MessagePipe(*os.pipe())
-    return repeat(2000, lambda: pipe.send(VALUE) or pipe.wait())
+
+    def run() -> Any:
+        pipe.send(VALUE)
+        return pipe.wait()
+
+    return repeat(2000, run)
 
 
 @workload("zmq_frames.batch")
@@ -293,7 +304,12 @@ def plain_commands(mode: int, data: bytes) -> Run:
 @workload("resp.other", pipeline(b"HSET", b"field", VALUE))
 def other_commands(data: bytes) -> Run:
     stream, buffer = resp.RespStream(0, LIMIT), resp.RequestBuffer(bytes, bytes, 1024, LIMIT, 60)
-    return repeat(250, lambda: stream.feed(data) or [*map(stream.next_command, [buffer] * BATCH)])
+
+    def run() -> Any:
+        stream.feed(data)
+        return [*map(stream.next_command, [buffer] * BATCH)]
+
+    return repeat(250, run)
 
 
 @workload("flat_replies.texts", KEYS[:100], 1000)
@@ -315,6 +331,6 @@ def execute(*lines: bytes) -> Run:
         runner = TaskRunner(Keyspace(machine, 1, 1, ID_MIN), lua, len, {})
         request = Request(Link(0, 0), (1, WRITES, SESSIONS[0], 1, tasks, {}), 1)
         batch = Batch(runner, deque([request]), Waiters(), 1, int, 1)
-        return batch.advance() and (request.answer, batch.effects(True))
+        return (request.answer, batch.effects(True)) if batch.advance() else None
 
     return repeat(5, run)

@@ -30,13 +30,13 @@ from kernels.common import (
 def count(script: str, fold_case: bool, times: int) -> Run:
     table = words.WordTable(4, MEMORY, fold_case=fold_case)
     run = repeat(times, table.count, text_file(script), 0, len(text(script)))
-    return lambda: run() and (table.keys, table.words)
+    return lambda: (table.keys, table.words) if run() else None
 
 
 @workload("words.add_tokens")
 def add_tokens() -> Run:
     table, found = words.WordTable(4, MEMORY), token_text()
-    return lambda: table.add_tokens(found) and (table.keys, table.words)
+    return lambda: (table.keys, table.words) if table.add_tokens(found) else None
 
 
 @workload("words.find_words")
@@ -47,7 +47,7 @@ def find_words() -> Run:
 @workload("ngrams.add")
 def add_ngrams() -> Run:
     table = ngrams.NgramTable(4, MEMORY, size=2)
-    return lambda: table.add(memoryview(text())[:500_000]) and table.words
+    return lambda: table.words if table.add(memoryview(text())[:500_000]) else None
 
 
 @workload("words.write_section", words.WordTable, 1 << 20)

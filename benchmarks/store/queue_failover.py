@@ -73,7 +73,8 @@ def measure(
             first = {one: one.requested + 1 for one in queues.traffics}
             queues.work(options.failover_jobs * step // len(plan))
             began = {one: len(one.done_at) - 1 for one in queues.traffics}
-            queues.survive(servers, fault, options.outage * (fault is queue_traffic.lose_majority))
+            outage = options.outage if fault is queue_traffic.lose_majority else 0.0
+            queues.survive(servers, fault, outage)
             times = {one: one.done_at[began[one] :] for one in queues.traffics}
             drain(queues)
             for one in queues.traffics:

@@ -278,7 +278,10 @@ def main() -> int:
     add("--hashes", type=int, default=1_000_000)
     add("--follower", action="store_true", help="use the port of a follower")
     options = parser.parse_args()
-    for program in ("redis-server", *["npm"] * bool({"bullmq", "failover"} & {*options.parts})):
+    programs = ["redis-server"]
+    if "bullmq" in options.parts or "failover" in options.parts:
+        programs.append("npm")
+    for program in programs:
         if not shutil.which(program):
             parser.error(f"{program} is not here: install the package of that name")
     return run_parts("queues", PARTS, options)

@@ -165,7 +165,9 @@ def _check_inputs(flags: Namespace, names: list[str]) -> None:
     from engine.bench.job_inputs import check_repeatable
 
     check_repeatable(names)
-    for name in () if flags.no_html else names:
+    if flags.no_html:
+        return
+    for name in names:
         if Path(flags.page).resolve().is_relative_to(os.path.realpath(name)):
             raise UsageError(
                 f"The page {flags.page} would become a part of the input {name}: name a file "
@@ -181,7 +183,9 @@ def _blank_report(flags: Namespace, kind: str, work: Path) -> Report:
 
     text = "a generated text" if flags.books is None else f"copies of {flags.books}"
     names = [public_name(name) for name in flags.inputs] or [text]
-    title = f"{flags.app} on {names[0]}" + (f" and {len(names) - 1} more" if names[1:] else "")
+    title = f"{flags.app} on {names[0]}"
+    if len(names) > 1:
+        title += f" and {len(names) - 1} more"
     shown_flags = []
     for flag in flags.job_flags:  # the corpus of a count may be a URL with a password
         name, _, value = flag.partition("=")

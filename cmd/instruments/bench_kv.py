@@ -112,8 +112,8 @@ def _complete(flags: Namespace) -> None:
     if (flags.cluster or "").lower().startswith(("redis://", "rediss://")):
         raise UsageError("--cluster takes a store of engine: give the URL of Redis with --redis.")
     is_temporary = flags.cluster is None and flags.redis is None
-    for name in () if is_temporary else TEMPORARY_FLAGS:
-        if getattr(flags, name):
+    for name in TEMPORARY_FLAGS:
+        if getattr(flags, name) and not is_temporary:
             raise UsageError(
                 f"--{name.replace('_', '-')} is only for a temporary store, since your own server "
                 "is never stopped or changed: leave out --cluster and --redis."
@@ -127,7 +127,7 @@ def _complete(flags: Namespace) -> None:
         other = "--kill-leader" if flags.kill_leader else "--rate"
         raise UsageError(f"--max-p99 tries its own rates on a healthy server: leave out {other}.")
     is_sweep = not flags.kill_leader and not flags.max_p99 and flags.rate == [0]
-    flags.mix = flags.mix or [*("A" if flags.kill_leader or flags.max_p99 else "ABCF")]
+    flags.mix = flags.mix or (["A"] if flags.kill_leader or flags.max_p99 else ["A", "B", "C", "F"])
     flags.distribution = flags.distribution or [DISTRIBUTIONS[0]]
     flags.clients = flags.clients or ([1, 16, 64, 256] if is_sweep else [64])
     flags.seconds = flags.seconds or (0.5 if is_sweep else 2.0)
@@ -260,7 +260,7 @@ def _report(
     results, count, warnings = rounds.results(), len(rounds.finished), [*blank.warnings]
     details: dict[str, Any] = {"interrupted": interrupted}
     if interrupted:
-        finished = f"{count} finished round{'s' * (count != 1)}"
+        finished = "1 finished round" if count == 1 else f"{count} finished rounds"
         warnings.insert(0, f"Interrupted: the figures are from {finished}.")
     if search:
         results, cases = {case: results[case] for case in sorted(results)}, rounds.cases

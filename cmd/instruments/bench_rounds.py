@@ -43,8 +43,8 @@ def comparison_of(flags: Namespace, is_compared: bool, advice: str) -> tuple[str
     Raises UsageError if either is given although nothing is compared. `advice` ends that message,
     and says how to request a comparison.
     """
-    for name in () if is_compared else ("threshold", "method"):
-        if getattr(flags, name) is not None:
+    for name in ("threshold", "method"):
+        if getattr(flags, name) is not None and not is_compared:
             raise UsageError(f"--{name} is for a comparison: {advice}.")
     return flags.method or "auto", (THRESHOLD if flags.threshold is None else flags.threshold) / 100
 

@@ -97,7 +97,8 @@ def _details(report: dict[str, Any]) -> Iterator[str]:
     yield f"{'run':9}seed {report['seed']}, {report['replicas']} replicas, {report['seconds']} s"
     for row in ("faults", "calls", "raised"):
         counts = "  ".join(f"{name} {count}" for name, count in report[row].items())
-        yield f"{row:9}{sum(report[row].values())}{counts and ': '}{counts}"
+        total = f"{row:9}{sum(report[row].values())}"
+        yield f"{total}: {counts}" if counts else total
     for text in report["warnings"]:
         yield f"{'warning':9}{text}"
     if report["cause"]:

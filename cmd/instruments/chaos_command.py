@@ -115,7 +115,8 @@ def _run_program(
         program = ProgramRun(store, stop, _print_fault, _print_recovery, _print_event)
         check_code = None
         try:
-            streams = 0, 2 if flags.json else 1, 2
+            # With --json, stdout is kept for the report.
+            streams = (0, 2, 2) if flags.json else (0, 1, 2)
             program.aim_at_requests(kinds, flags.fault_seconds or 0)
             program.run(command, streams, faults, flags.seconds or inf)
             if flags.check and program.exit_code == 0 and not ended_by:
@@ -140,8 +141,8 @@ def _verdict(program: ProgramRun, kinds: list[str], check_code: int | None) -> t
     from engine.testing.kill_tests.program_run import CLIENT_KINDS, KILL_KINDS
 
     errors = count_errors(program.events)
-    counts = enumerate(errors._asdict().items())
-    *first, last = [_counted(name, count) for at, (name, count) in counts if count or at < 3]
+    counts, always_shown = errors._asdict().items(), errors._fields[:3]
+    *first, last = [_counted(name, n) for name, n in counts if n or name in always_shown]
     met = f"{', '.join(first)} and {last}"
     if program.exit_code:
         when = f"after {met}" if program.faults or program.events else "before the first fault"

@@ -112,10 +112,12 @@ def _parser() -> Parser:
 def _crash(argv: list[str]) -> int:
     end = argv.index("--") if "--" in argv else len(argv)
     parser, command = _parser(), argv[end + 1 :]
-    if end == len(argv) > 1 and (words := parser.parse_known_args(argv)[1]) and words[0][:1] != "-":
-        parser.error(
-            f"put -- in front of the command: engine crash --dir DIR -- {quote(words[0])} …"
-        )
+    if "--" not in argv and len(argv) > 1:
+        _, unknown = parser.parse_known_args(argv)
+        if unknown and not unknown[0].startswith("-"):
+            parser.error(
+                f"put -- in front of the command: engine crash --dir DIR -- {quote(unknown[0])} …"
+            )
     flags = parser.parse_args(argv[:end])
     settings = _settings(flags, command)
     from engine.testing.crash.runner import run_crash_test
@@ -173,9 +175,12 @@ def _settings(flags: Namespace, command: list[str]) -> CrashSettings:
     return CrashSettings(
         folder,
         command,
-        flags.check and shell_command(flags.check),
+        shell_command(flags.check) if flags.check else None,
         flags.only.split(","),
-        *(flags.ignore, flags.max_states, flags.seed, flags.workers),
+        flags.ignore,
+        flags.max_states,
+        flags.seed,
+        flags.workers,
         float("inf") if flags.timeout is None else flags.timeout,
         flags.replay,
         () if flags.failures is None else flags.failures.split(","),

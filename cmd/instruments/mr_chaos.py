@@ -128,7 +128,9 @@ def _faults(report: dict[str, Any]) -> Iterator[str]:
             continue
         yield f"{run['name']}, over {run['transport']}:"
         for fault in run["faults"]:
-            phase = f"step {fault['step']} " * (report["steps"] > 1) + fault["phase"].ljust(7)
+            phase = fault["phase"].ljust(7)
+            if report["steps"] > 1:
+                phase = f"step {fault['step']} {phase}"
             when = f"{fault['seconds']:7.2f} s" if fault["hit"] else "   missed"
             action = f"paused for {fault['pause_ms']} ms" if fault["kind"] == "pause" else "killed"
             what = f"{fault['process'] or fault['target']} {action}"

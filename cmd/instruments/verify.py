@@ -70,8 +70,8 @@ def main(argv: list[str]) -> int:
 def _verify(argv: list[str]) -> int:
     parser = Parser(
         prog="engine verify",
-        description="Check that a history is linearizable, or that the event traces of a Raft group "
-        "obey Raft's safety rules.",
+        description="Check that a history is linearizable, or that the event traces of a Raft "
+        "group obey Raft's safety rules.",
         epilog=EXAMPLES,
     )
     help_text = "a file of JSON lines, or - for stdin"
@@ -130,7 +130,7 @@ def _missing_evidence(operations: Sequence[Operation], model: Model) -> str | No
 
     def is_checked(operation: Operation) -> bool:
         signature = getattr(model, "signatures", {}).get(operation.kind)
-        result = signature and signature.result
+        result = signature.result if signature else None
         return result is not IGNORED and not (result is PUT_RESULT and operation.result == "maybe")
 
     if not any(operation.completed for operation in operations):

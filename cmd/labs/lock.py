@@ -74,9 +74,12 @@ def _change(verb: str, description: str, argv: list[str]) -> int:
     servers = require_cluster(flags.cluster, "PRIMARY,BACKUP").split(",")
     with Locks(servers, **connection_options(flags)) as locks:
         changed = locks.acquire(flags.name) if verb == "acquire" else locks.release(flags.name)
-    texts = {"acquire": ("held already", "acquired"), "release": ("free already", "released")}
+    if verb == "acquire":
+        outcome = "acquired" if changed else "held already"
+    else:
+        outcome = "released" if changed else "free already"
     result = {"name": flags.name, verb + "d": changed}
-    print_result(flags, result, f"{flags.name}: {texts[verb][changed]}")
+    print_result(flags, result, f"{flags.name}: {outcome}")
     return 0 if changed else UNCHANGED
 
 

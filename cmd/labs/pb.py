@@ -100,7 +100,10 @@ def _change(verb: str, description: str, argv: list[str]) -> int:
             hint = f" for the {VALUE_CHARACTERS_MAX:,} characters that a value may have"
             data = read_bytes(None, 4 * VALUE_CHARACTERS_MAX, hint=hint)
             value = data.decode("utf-8", "surrogateescape")
-        store.put(flags.key, value) if verb == "put" else store.append(flags.key, value)
+        if verb == "put":
+            store.put(flags.key, value)
+        else:
+            store.append(flags.key, value)
         print_result(flags, {"key": flags.key})
         return 0
 

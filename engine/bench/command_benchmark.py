@@ -128,7 +128,7 @@ class CommandBenchmark:
                 **verdicts[case]
             )
             findings.append(f"{case} against {first}: {text}.")
-        table = comparison.table(first, "other" if others[1:] else others[0])
+        table = comparison.table(first, "other" if len(others) > 1 else others[0])
         return run_report.add_comparison(
             report._replace(findings=[*findings, *report.findings]),
             self.rounds,

@@ -175,7 +175,9 @@ def _doubt(verdict: str, before: Report, after: Report) -> str:
     a, b = (report.machine.get("free_cores") for report in (before, after))
     if not isinstance(a, float) or not isinstance(b, float):
         return ""
-    if not {"worse": a > FREE_CORES_RATIO * b, "ok": b > FREE_CORES_RATIO * a}.get(verdict):
+    may_explain_loss = verdict == "worse" and a > FREE_CORES_RATIO * b
+    may_hide_loss = verdict == "ok" and b > FREE_CORES_RATIO * a
+    if not (may_explain_loss or may_hide_loss):
         return ""
     return (
         f"other programs left {a:.2f} cores to A and {b:.2f} to B; measure both on an idle "

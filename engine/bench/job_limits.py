@@ -119,15 +119,23 @@ def divide_time(
         running = (running | begins.get(now, set())) - ends.get(now, set())
         waiting = waits.get(now, waiting)
         if not running:
-            wall[DISK if waiting else PLANNING if now < table_start else TABLE] += later - now
+            if waiting:
+                wall[DISK] += later - now
+            elif now < table_start:
+                wall[PLANNING] += later - now
+            else:
+                wall[TABLE] += later - now
         for number in running:
             weights[number] += (later - now) / len(running)
-            blocked[number] += (later - now) * (tasks[number].pid in waiting)
+            if tasks[number].pid in waiting:
+                blocked[number] += later - now
     unqueued = _unqueued_share(wall[PLANNING] + wall[TABLE], run, tasks)
     wall[PLANNING] *= unqueued
     wall[TABLE] = busy[TABLE] = wall[TABLE] * unqueued  # one thread joins or prints it
     for task, weight, disk in zip(tasks, weights, blocked, strict=True):
-        for part, seconds in _task_parts(task, disk).items() if weight else ():
+        if not weight:
+            continue
+        for part, seconds in _task_parts(task, disk).items():
             wall[part] += weight * seconds / (task.end - task.start)
             busy[part] += seconds
     total = sum(wall.values())

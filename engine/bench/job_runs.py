@@ -79,7 +79,7 @@ class JobProgram(Program):
 
     def _launch(self, folder: Path, probe: str) -> Launch:
         own = [*self._verb(folder), f"--workers={self.workers}", "--json"]
-        environment = self._environment | {PROBE_VARIABLE: probe and f"{probe}:{folder}"}
+        environment = self._environment | {PROBE_VARIABLE: f"{probe}:{folder}" if probe else ""}
         return Launch([*_engine_command(), *own, *self._arguments], folder, environment)
 
     def _verb(self, folder: Path) -> list[str]:

@@ -57,7 +57,7 @@ def _setting(value: object) -> str:
 
 
 def _table(table: Table) -> str:
-    styles = [' class="number"' * is_number for is_number in numeric_columns(table)]
+    styles = [' class="number"' if is_number else "" for is_number in numeric_columns(table)]
     headings, *rows = ([escape_text(text) for text in row] for row in table.rows)
     head = "".join(f"<th{style}>{text}</th>" for style, text in zip(styles, headings, strict=True))
     body = ""

@@ -38,7 +38,8 @@ class StoreCase(Record):
     @property
     def name(self) -> str:
         rate = f", {self.rate:,}/s" if self.rate else ""
-        return f"{self.workload}, {self.clients:,} client{'s' * (self.clients != 1)}{rate}"
+        clients = "1 client" if self.clients == 1 else f"{self.clients:,} clients"
+        return f"{self.workload}, {clients}{rate}"
 
 
 Turns = dict[StoreCase, list[Turn]]

@@ -89,8 +89,10 @@ class RemoteConnection:
             selector.add(descriptor, self._on_ready)
 
     def send(self, mode: int, frames: list[bytes]) -> None:
-        message = ClientRequests(mode, (*frames,)) if frames[1:] else ClientRequest(mode, frames[0])
-        self._waiting.append(message)
+        if len(frames) > 1:
+            self._waiting.append(ClientRequests(mode, tuple(frames)))
+        else:
+            self._waiting.append(ClientRequest(mode, frames[0]))
         self._on_ready()
 
     def continue_opening(self) -> bool:

@@ -59,7 +59,9 @@ class LoadGenerator(Closeable):
         raise_descriptor_limit()
 
     def __enter__(self) -> Self:
-        for number in ENDING_SIGNALS if is_main_thread() else ():
+        if not is_main_thread():
+            return self
+        for number in ENDING_SIGNALS:
             if signal.getsignal(number) not in (signal.SIG_IGN, None):
                 self._handlers[number] = signal.signal(number, lambda n, _: self._signals.append(n))
         return self

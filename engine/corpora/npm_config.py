@@ -42,7 +42,9 @@ def _levels() -> Iterator[Settings]:
     yield (user := _read(_path(known, "userconfig") or os.path.expanduser("~/.npmrc")))
     known = user | known
     prefix = _path(known, "prefix")
-    named = _path(known, "globalconfig") or (prefix and os.path.join(prefix, "etc", "npmrc"))
+    named = _path(known, "globalconfig")
+    if prefix and not named:
+        named = os.path.join(prefix, "etc", "npmrc")
     if named:
         yield _read(named)
     answer = run_npm("config", "get", "registry")

@@ -133,9 +133,9 @@ class Replicas(Closeable):
                 "id": number,
                 "pid": None if state == DOWN else pids[number],
                 "state": "restarting" if number in restarting else state,
-                "role": status and status.role,
-                "term": status and status.term,
-                "revision": status and status.commands,
+                "role": status.role if status else None,
+                "term": status.term if status else None,
+                "revision": status.commands if status else None,
                 "actions": ALLOWED_ACTIONS.get(state, ("restart",)),
             })  # fmt: skip
         return {"replicas": replicas, "leader": leader or None, "problem": _problem(states, leader)}

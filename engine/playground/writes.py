@@ -91,10 +91,11 @@ class WriteLedger:
     def as_json(self, now: float) -> dict[str, Any]:
         with self._lock:
             seconds = range(int(now) - HISTORY_SECONDS, int(now))
+            age = None if self._compared_at is None else round(now - self._compared_at, 1)
             return {
                 "acknowledged": len(self._acknowledged),
                 "compared": self._compared,
-                "compared_ago": self._compared_at and round(now - self._compared_at, 1),
+                "compared_ago": age,
                 "unknown": len(self._unknown),
                 "unknown_applied": self._unknown_applied,
                 "lost": len(self._lost),

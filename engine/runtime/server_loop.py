@@ -57,7 +57,8 @@ class GcControl:
         gc.set_threshold(*self._before)
 
     def _on_collection(self, phase: str, info: dict[str, int]) -> None:
-        self._middle_collections += phase == "stop" and info["generation"] == 1
+        if phase == "stop" and info["generation"] == 1:
+            self._middle_collections += 1
 
     @property
     def due(self) -> bool:

@@ -75,7 +75,8 @@ class SystemdNotifier:
         while True:
             fields = []
             if (status := self._health.readiness()[1]) != last_status:
-                fields.append(f"STATUS={(last_status := status)}")
+                fields.append(f"STATUS={status}")
+                last_status = status
             if self._is_starting:
                 fields.append(f"EXTEND_TIMEOUT_USEC={EXTENSION_USEC}")
             if self._watchdog_seconds and self._health.liveness()[0]:

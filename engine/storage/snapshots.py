@@ -171,10 +171,10 @@ class SnapshotStore:
         """
         valid, old = 0, []
         for snapshot in self.find():
-            if valid < count:
-                valid += snapshot.name in self._verified or self.verify(snapshot)
-            else:
+            if valid >= count:
                 old.append(snapshot.name)
+            elif snapshot.name in self._verified or self.verify(snapshot):
+                valid += 1
         for name in reversed(old):
             self._verified.discard(name)
             self.directory.remove(name)

@@ -281,13 +281,14 @@ def _compile_annotation(hint: Any, unfinished: dict[type, MessageSchema]) -> Fie
     if origin is tuple:
         if inner[1:] == (Ellipsis,):
             item = _compile_annotation(inner[0], unfinished)
-            shape = item.plain_shape and (tuple, (item.plain_shape,))
+            shape = (tuple, (item.plain_shape,)) if item.plain_shape else None
             return _array_type(item)._replace(plain_shape=shape)
         return _fixed_array_type(tuple(_compile_annotation(each, unfinished) for each in inner))
     if origin is dict and inner[0] in _KEYS:
         return _map_type(inner[0], _compile_annotation(inner[1], unfinished))
     if origin is types.UnionType and len(inner) == 2 and types.NoneType in inner:
-        return _optional_type(_compile_annotation(inner[inner[0] is types.NoneType], unfinished))
+        present = inner[1] if inner[0] is types.NoneType else inner[0]
+        return _optional_type(_compile_annotation(present, unfinished))
     if isinstance(hint, type) and hint is not Record and hasattr(hint, "_fields"):
         record = _compile(hint, unfinished)
         return FieldType(record.load, record.dump, plain_shape=record.plain_shape)

@@ -33,11 +33,9 @@ class SentinelHosts(Closeable):
         primary = f"127.0.0.1 {self.redis_ports[1]}"
         for host, sentinel_port in zip(HOSTS, self.sentinel_ports, strict=True):
             redis = [f"port {self.redis_ports[host]}", 'save ""', "repl-diskless-sync no"]
-            redis += [
-                "appendonly yes",
-                "appendfsync always",
-                *[f"replicaof {primary}"] * (host > 1),
-            ]
+            redis += ["appendonly yes", "appendfsync always"]
+            if host > 1:
+                redis.append(f"replicaof {primary}")
             sentinel = [
                 f"port {sentinel_port}",
                 f"sentinel monitor mymaster {primary} 2",

@@ -141,8 +141,10 @@ def _address_text(address: object) -> str:
 
 
 def _pipes_to_children(pipes: list[Descriptor]) -> dict[int, str]:
+    if not pipes:
+        return {}
     readers = {}
-    for pid in descendants_of(os.getpid()) if pipes else ():
+    for pid in descendants_of(os.getpid()):
         with suppress(OSError):  # it has ended
             readers[os.readlink(f"/proc/{pid}/fd/0")] = pid
     return {
