@@ -36,14 +36,16 @@ if sys.platform == "win32":
 
 COMMON = Path("ext/common")
 SUPPORT = "engine.kernels.cython_support"
-"""Module with the code that Cython would otherwise copy into each kernel: a third of their size."""
+"""Name of the shared module for Cython's support code. Cython would otherwise copy that code into
+each kernel, where it makes up a third of the size."""
 # Debug information would be seven eighths of the wheel. Warnings are slow on generated code.
 FLAGS = ["-g0", "-fno-strict-aliasing", "-fno-plt", "-Wno-all", "-Wno-sign-compare"]
 LEVELS = {
     "-O3": "fields frequencies lines ngrams parquet_pages row_groups shuffle tokens wikitext words",
     "-O1": "accept flat_replies fsync_thread histories html_tags message_pipe process small_files",
 }
-"""Kernels that gain from more than -O2, or lose nothing with less: `benchmarks/run.py kernels`."""
+"""The kernels whose optimization level is not -O2: those that gain from -O3, and those that lose
+nothing with -O1. `benchmarks/run.py kernels` measures that."""
 # Compiled Python mostly calls the interpreter's library. -O1 inlines its helpers, unlike -Og.
 # The error catches a method that Cython has miscompiled as a value, which a lambda avoids.
 TYPED_FLAGS = ["-O1", "-fno-stack-protector", "-Werror=incompatible-pointer-types"]
@@ -123,7 +125,8 @@ if sys.platform == "linux":
 
 
 class BuildWithOptionalFlags(build_ext):
-    """Adds the optional flags that the compiler accepts."""
+    """Build step for the extensions that adds each of the optional compiler flags if the compiler
+    accepts it."""
 
     def build_extensions(self) -> None:
         accepted = list(filter(self.accepts, OPTIONAL_FLAGS))
@@ -143,7 +146,8 @@ class BuildWithOptionalFlags(build_ext):
 
 
 class BuildCurrentModules(build_py):
-    """Leaves out the modules of an earlier build in this folder, which may have moved since."""
+    """Build step for the Python files that first deletes what an earlier build left in the build
+    folder, so that modules which have moved since are not packaged."""
 
     def run(self) -> None:
         for path in list(Path(self.build_lib).rglob("*.py")):

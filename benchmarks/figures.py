@@ -1,9 +1,11 @@
-"""The picture of the manual, drawn from the saved results of word count and the store.
+"""Draws the manual's chart of benchmark results, from the saved results of word count and the
+store.
 
     python benchmarks/figures.py [--folder benchmarks/out] [--publish docs/images/figures.svg]
 
-It draws whatever was measured to FOLDER/figures.svg, and replaces the manual's picture only with
-that of a full run. The picture has a background of its own, so it is readable on any page.
+It draws whatever was measured to FOLDER/figures.svg. The manual's picture is replaced only if the
+results come from a full run. The picture has a background of its own, so it is readable on any
+page.
 """
 
 from __future__ import annotations
@@ -27,10 +29,12 @@ COUNTERS = ("engine", LIMIT, TUNED_RUST, STD_RUST)
 STORES = {"ours": "engine", "etcd": "etcd", "redis": "Redis"}
 LOADS = {"put": "Durable writes", "get": "Reads"}
 FULL_BYTES, FULL_ROUNDS, FULL_SECONDS = 0.99e9, 5, 1.0
-"""Least size of the large corpora, rounds of engine, and seconds of a turn in a full run."""
+"""What results need to count as a full run: the minimum size of the large corpora, number of
+rounds, and seconds of each measurement of a store."""
 
 MARGIN, PANEL, NAMES, BAR, LINE = 16, 280, 78, 130, 17
-"""Pixels: around the picture, widths of a panel, its names and its longest bar; height of a bar."""
+"""Sizes in pixels: the margin around the picture; the widths of a panel, of its column of names and
+of its longest bar; and the height of a row."""
 STYLE = (
     "text{font:12px system-ui,sans-serif;fill:#1f2328}.title{font-size:15px;font-weight:600}"
     ".group,text.ours{font-weight:600}.note{fill:#59636e}.page{fill:#fff;stroke:#d1d9e0}"
@@ -40,7 +44,7 @@ STYLE = (
 )
 
 Saved = Mapping[str, Any]
-"""Contents of a file of results; empty if there is none."""
+"""The parsed JSON of a file of benchmark results; empty if the file does not exist."""
 
 
 class Bar(NamedTuple):
@@ -104,7 +108,7 @@ def store_panel(store: Saved, load: str) -> Panel:
 
 
 def shortcomings(words: Saved, store: Saved) -> Iterator[str]:
-    """Yield what the results lack to be those of a full run."""
+    """Yield each reason why the results do not count as those of a full run."""
     tables = {table["kind"]: table for table in words.get("tables", ())}
     for kind in CORPORA:
         rows = correct_rows(tables[kind]) if kind in tables else {}

@@ -1,4 +1,5 @@
-"""Verdicts of `engine chaos --server` with its default flags, on correct and on faulty clusters.
+"""Benchmark of how often `engine chaos --server`, with its default flags, gives the right verdict
+on correct and on faulty clusters.
 
 The systems are etcd as the manual describes it, the files in `cluster_files`, and the small Raft of
 the tests with each of its planted mistakes. Every run has a new seed. Run it as an ordinary user.
@@ -41,7 +42,7 @@ FOUND_SECONDS_MAX, RAFT_ROUNDS = 120, 3
 class System(NamedTuple):
     code: str
     verdict: str
-    """The right verdict."""
+    """The verdict that the test should reach for this system: "ok" or "failed"."""
     mistake: str = ""
 
 
@@ -61,7 +62,8 @@ def systems() -> dict[str, System]:
 
 
 def note_recorder_peaks(run: psutil.Process, peaks: dict[int, int]) -> None:
-    """Update the peak memory in kB of each node's parent process, which has its recording."""
+    """Update `peaks` with the peak memory, in kB, of each node's launcher process, which records
+    the node's file operations."""
     with suppress(psutil.Error, OSError, TypeError):  # a process has just ended
         for keeper in run.children():
             for helper in keeper.children():

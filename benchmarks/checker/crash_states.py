@@ -1,8 +1,11 @@
-"""Cost of `engine crash`, as whole commands, in alternating rounds.
+"""Benchmark of the time that `engine crash` takes, measured as whole commands in alternating
+rounds.
 
-* A Python script that saves one file: the time until the verdict, against that of the script.
-* A script that saves it many times: the time of the whole test, against that of as many checks one
-  after the other, divided by the cores. `xargs -P` with these checks shows what the cores can do.
+* For a Python script that saves one file: the time until the verdict, relative to the time of the
+  script alone.
+* For a script that saves the file many times: the time of the test, relative to that of running as
+  many checks one after the other, divided by the number of cores. `xargs -P` with the same checks
+  shows how much the cores can really speed them up.
 """
 
 from __future__ import annotations

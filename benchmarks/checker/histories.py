@@ -22,7 +22,8 @@ from oracles import expected_result
 
 JEPSEN_VALUES = 5
 Request = Callable[[random.Random, int], tuple[str, Any]]
-"""Returns the kind and the argument of the operation with this number."""
+"""Function that makes up an operation: given a random generator and the operation's number, it
+returns the kind and the argument."""
 
 
 class Shape(NamedTuple):
@@ -52,7 +53,8 @@ def key_value_request(rng: random.Random, number: int) -> tuple[str, Any]:
 
 
 def shapes(long: int) -> list[Shape]:
-    """Return all shapes; the long ones have this number of operations."""
+    """Return the descriptions of all histories of the benchmark. `long` is the number of operations
+    in the long ones."""
     short, keys = min(long, 2000), max(long // 1000, 10)
     found = [
         Shape("register with cas", "register", jepsen_request, 100, 5, 1, 0.06),
@@ -67,9 +69,10 @@ def shapes(long: int) -> list[Shape]:
 
 
 def valid_history(shape: Shape, seed: int = 0) -> list[Operation]:
-    """Return a history in which each operation takes effect between its call and its return.
+    """Generate a linearizable history, in which each operation takes effect between its call and
+    its return.
 
-    Half of the operations that never return take effect. Their clients continue under new names.
+    Half of the operations that never return take effect. Their clients continue under new numbers.
     """
     rng = random.Random(seed)
     idle = [(0, client) for client in range(shape.clients)]
@@ -97,10 +100,12 @@ def valid_history(shape: Shape, seed: int = 0) -> list[Operation]:
 
 
 def wrong_read(shape: Shape, valid: list[Operation]) -> tuple[int, Operation]:
-    """Return the index of a read near the end, and that read with a wrong result.
+    """Pick a read near the end of a valid history, and return its index and a copy with a wrong
+    result.
 
-    If values are unique, it is stale: another read returned it, and then a write began and ended.
-    Otherwise it was never written, because a write that never returned could explain any other.
+    If written values are unique, the wrong result is a stale value: an earlier read returned it,
+    and a write has completed since. Otherwise it is a value that was never written, because a write
+    that never returned could explain any other.
     """
     reads = [one for one in valid if one.kind in ("read", "get") and one.completed]
     victim, result = reads[-1], JEPSEN_VALUES

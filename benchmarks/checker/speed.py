@@ -53,19 +53,22 @@ sys.path.append(str(ROOT / "tests/verify"))
 from oracles import search_orders
 
 SHORT = 2000
-"""Most operations of a short history."""
+"""Maximum number of operations in a history that counts as short."""
 SHORT_RUNS = 3
-"""A measurement of a short check is the fastest of this many, so that no competitor is cold."""
+"""Number of times that a short history is checked. The fastest run counts, so that no competitor is
+measured with cold caches."""
 SECONDS_MAX = 10.0
 PYTHON_CONFIGURATIONS_MAX = 50_000
-"""Limit for one key in Python; a competitor that needs more gives up."""
+"""Maximum number of search states for one key, for the competitors written in Python. One that
+needs more gives up."""
 VERDICTS = {LINEARIZABLE: True, NOT_LINEARIZABLE: False}
 VERDICTS |= {"ok": True, "wrong": False, "linearizable": True, "not linearizable": False}
-"""The verdicts of `check`, of Porcupine and of the command; any other means undecided."""
+"""Maps the verdicts of `check`, of Porcupine and of `engine verify` to whether the history is
+linearizable. Any other verdict means undecided."""
 
 
 class Label(NamedTuple):
-    """The first columns of a row."""
+    """The columns that identify a history in the result tables."""
 
     history: str
     operations: int
@@ -95,14 +98,17 @@ class Times(NamedTuple):
 
 
 Competitor = Callable[[Case], Times | None]
-"""Returns None if it gave up."""
+"""A checker under test: a function that checks a history and returns its times, or None if it gave
+up."""
 Medians = dict[str, Times | None]
 Table = dict[Label, dict[str, float | None]]
-"""Median seconds of each competitor; None if it gave up."""
+"""A result table: for each history, the median seconds of each competitor, or None if it gave
+up."""
 
 
 class CallbackModel:
-    """Model that is unknown to the kernel, which therefore calls it back."""
+    """Wrapper that hides a built-in model from the compiled checker, which then has to call the
+    model's Python code for each step."""
 
     def __init__(self, model: Model) -> None:
         self.initial, self.step = model.initial, model.step
@@ -146,8 +152,12 @@ def main() -> int:
 
 
 def checker_targets(rows: list[dict[str, Any]]) -> Iterator[Target]:
-    """Yield the targets of the saved rows: the history with the worst ratio counts. One
-    that only Porcupine decides misses the target, and one that it gives up has no ratio."""
+    """Yield the performance targets for the saved rows: engine's time relative to Porcupine's, on
+    the history where that is worst.
+
+    A history that only Porcupine decides misses the target. One on which Porcupine gives up is
+    ignored.
+    """
     for table in ("The check alone", "The whole command"):
         times = [row["seconds"] for row in rows if row["table"] == table]
         decided = [one for one in times if one.get("Porcupine")]

@@ -1,8 +1,10 @@
-"""Comparisons with another build, with the duets and the statistics of `engine bench`.
+"""Comparison of this build of engine with another, using the method and the statistics of `engine
+bench`.
 
-A duet runs both builds at once on one core, each in a session of its own, so that both see the same
-speed of the machine. It compares CPU time, and cannot see waiting or parallelism. These functions
-are for processes that outlive a measurement; `rounds.run_duet` is for whole commands.
+In a *duet* both builds run at the same time on one core, each in a session of its own, so that both
+see the same speed of the machine. A duet compares CPU time, and cannot see waiting or parallelism.
+These functions are for processes that outlive a measurement; `rounds.run_duet` is for whole
+commands.
 """
 
 from __future__ import annotations
@@ -25,12 +27,14 @@ from harness.targets import Target
 
 T = TypeVar("T")
 Costs = Sequence[Sequence[float]]
-"""For each round, the cost with this build, and then with the other one if there is one."""
+"""Measured costs, with one row for each round: the cost with this build, followed by that with the
+other build if there is one."""
 THRESHOLD = 0.05
 
 
 def pin(pids: Iterable[int], turn: int) -> None:
-    """Move all threads of these processes to the core of a round, where the system allows it."""
+    """Pin all threads of these processes to the core that is used in round `turn`. Do nothing on
+    systems that cannot pin."""
     if not CAN_PIN:
         return
     for pid in pids:
@@ -41,13 +45,16 @@ def pin(pids: Iterable[int], turn: int) -> None:
 
 
 def duet(measure: Callable[[T], float], sides: Sequence[T], turn: int) -> list[float]:
-    """Measure pinned sides at once, or in turns on a system that cannot pin them."""
+    """Call `measure` for all `sides`, the builds to compare, at the same time, and return the
+    results in their order. On a system that cannot pin them to one core, measure one after the
+    other."""
     with ThreadPoolExecutor(len(sides) if CAN_PIN else 1) as pool:
         return rotated(list(pool.map(measure, rotated(sides, turn))), -turn)
 
 
 def compare_costs(costs: Mapping[str, Costs]) -> list[Change]:
-    """Compare each cost by its ratios within the rounds, so that `Change.after` is the ratio."""
+    """Compare this build with the other for each named cost. Costs are divided by the other build's
+    cost in the same round, so `Change.after` is the ratio of the two."""
 
     def cases(side: int) -> list[Case]:
         return [
@@ -59,7 +66,8 @@ def compare_costs(costs: Mapping[str, Costs]) -> list[Change]:
 
 
 def release_target(text: str, rounds: Costs, unit: str, bound: float | None) -> Target:
-    """Return a cost relative to that of the release, or without a release the cost itself."""
+    """Return a `Target` for a cost relative to that of the earlier release. If no release was
+    measured, report the cost itself, without a bound."""
     ours, *theirs = map(median, zip(*rounds, strict=True))
     if not theirs:
         return Target(text, ours, None, unit)

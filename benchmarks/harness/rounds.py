@@ -1,8 +1,8 @@
 """Interleaved rounds of whole commands, timed with the stopwatch of `engine bench`.
 
-Memory is sampled only in the first, uncounted run of a competitor. Runs during which other
-processes used more than 0.2 cores are dropped from the medians if at least half of the runs were
-below; otherwise all are kept and the row is marked.
+Memory is sampled only in the first run of each competitor, which does not count for its time. Runs
+during which other processes used more than 0.2 cores are dropped from the medians, as long as at
+least half of the runs remain. Otherwise all are kept, and the row is marked.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ FOREIGN_MAX = 0.2
 
 
 class Result(NamedTuple):
-    """Measurements of a competitor on one workload. The first, sampled run is separate."""
+    """Measurements of one competitor on one workload. `first` is the warm-up run, in which memory
+    is sampled, and `turns` are the timed runs."""
 
     name: str
     kind: str
@@ -41,7 +42,8 @@ class Result(NamedTuple):
     first: Measurement
     turns: tuple[Measurement, ...]
     answer: str
-    """ "equal", "n/a", or how the output differs."""
+    """Result of checking the output: "equal", "n/a" if it is not checked, or a description of how
+    it differs."""
     note: str = ""
 
     @property
@@ -82,11 +84,13 @@ class Competitor(NamedTuple):
 
     name: str
     kind: str
-    """ "floor", "limit", "engine" or "peer"."""
+    """The role of the program: "engine"; "peer", another tool for the same work; "limit", a
+    hand-tuned best case; or "floor", which does only an unavoidable part of the work."""
     workers: int
     command: Callable[[Path], list[str]]
     check: Callable[[Path], str] | None = None
-    """Compares the output in the folder. Returns "equal" or how it differs."""
+    """Function that checks the output in a run's folder, and returns "equal" or how the output
+    differs."""
     extra: Mapping[str, str] = MappingProxyType({})
     """Additional environment variables."""
     note: str = ""

@@ -1,4 +1,5 @@
-"""The measured system: its environment, and the commit and the peers beside the machine."""
+"""Description of the measured system (machine, commit, versions of the compared tools), and the
+environment in which benchmarks run commands."""
 
 from __future__ import annotations
 
@@ -87,7 +88,7 @@ def library_versions(python: str, names: tuple[str, ...]) -> dict[str, str]:
 
 
 def output(command: list[str]) -> str:
-    """Return the output of a command on either stream; "" if it fails."""
+    """Run a command and return its stdout and stderr together, or "" if it fails."""
     both = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     done = subprocess.run(command, env=environment(), text=True, check=False, **both)
     return done.stdout.strip() if done.returncode == 0 else ""

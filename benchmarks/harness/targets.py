@@ -7,15 +7,15 @@ from typing import Any, NamedTuple
 
 
 class Target(NamedTuple):
-    """A figure with its target. `value` is None if a part of it was not measured, and `bound` if it
-    is only reported."""
+    """A measured figure with its performance target. `value` is None if it could not be measured,
+    and `bound` is None if the figure has no target and is only reported."""
 
     text: str
     value: float | None
     bound: float | None
     unit: str
     at_least: bool = False
-    """The bound is a minimum, not a maximum."""
+    """True if `bound` is a minimum, and False if it is a maximum."""
 
     @property
     def met(self) -> bool | None:
@@ -43,5 +43,5 @@ def target_values(goals: Iterable[Target]) -> list[dict[str, Any]]:
 
 
 def read_targets(values: Iterable[Mapping[str, Any]]) -> list[Target]:
-    """Return the targets that `target_values` made."""
+    """Rebuild targets from the JSON values that `target_values` returned."""
     return [Target(*(value[name] for name in Target._fields)) for value in values]

@@ -26,7 +26,7 @@ from typing import NamedTuple
 PTRACE_CONT, PTRACE_SEIZE = 7, 0x4206
 TRACE_FORK, TRACE_VFORK, TRACE_CLONE, KILL_ON_EXIT = 1 << 1, 1 << 2, 1 << 3, 1 << 20
 WAIT_FOR_THREADS = 0x40000000
-"""The flag __WALL of the system calls that wait."""
+"""The flag __WALL, which makes `waitpid` and `waitid` report threads as well as processes."""
 
 
 class ThreadTime(NamedTuple):
@@ -81,7 +81,7 @@ def can_trace() -> bool:
 
 
 def ptrace(request: int, thread: int, data: int) -> bool:
-    """Make the system call. Returns whether it succeeded."""
+    """Make the system call `ptrace`, and return whether it succeeded."""
     arguments = map(ctypes.c_long, (request, thread, 0, data))
     return bool(ctypes.CDLL(None).ptrace(*arguments) == 0)
 

@@ -29,7 +29,8 @@ HERE = ROOT / "benchmarks"
 
 
 class Workload:
-    """Base class of the benchmarks, with their steps in the order of the calls."""
+    """Base class of the benchmarks. Its methods are the steps, which run in this order: `prepare`,
+    `generate`, `execute`, `verify`, `report`."""
 
     def __init__(self, options: argparse.Namespace, work: Path) -> None:
         self.options, self.work = options, work
@@ -56,7 +57,8 @@ class Workload:
 
 
 def run_workload(workload: Workload) -> int:
-    """Run the four steps. Returns the exit code."""
+    """Prepare, generate, execute and verify a benchmark. Return the exit code, which is 1 if an
+    output was wrong."""
     workload.prepare()
     workload.generate()
     workload.execute()
@@ -89,7 +91,8 @@ def run_parts(
     parts: Mapping[str, Callable[[argparse.Namespace, Path], Iterable[Target]]],
     options: argparse.Namespace,
 ) -> int:
-    """Like `run_and_report`, for the functions that `--parts` selects, which yield targets."""
+    """Run a benchmark that consists of independent parts: call the functions that `--parts`
+    selects, then save and print the targets that they yield. Return the exit code."""
     targets: list[Target] = []
     with work_folder(options.folder, name) as work:
         for part in options.parts:
@@ -156,8 +159,8 @@ def evict(paths: Iterable[str | Path]) -> bool:
 
 
 def exit_once(number: int, _frame: object) -> None:
-    """Exit by an exception, so that servers are stopped and folders removed. A repeated signal does
-    not interrupt that."""
+    """Handle a signal by raising SystemExit, so that servers are stopped and folders removed.
+    Further signals of this kind are ignored, so they cannot interrupt that cleanup."""
     signal.signal(number, lambda *_: None)
     sys.exit(128 + number)
 
@@ -194,7 +197,7 @@ def parse_counts(text: str) -> tuple[int, ...]:
 def add_names(
     parser: argparse.ArgumentParser, flag: str, known: Iterable[str], default: str = "all"
 ) -> None:
-    """Add an option that selects some of the `known` names."""
+    """Add an option that takes a comma-separated selection of the `known` names, or "all"."""
     names = tuple(known)
     about = f"of {','.join(names)}; all, or '' for none (default %(default)s)"
     parser.add_argument(flag, type=partial(parse_names, names), default=default, help=about)

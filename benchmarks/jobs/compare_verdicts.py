@@ -1,9 +1,12 @@
-"""Verdicts of `engine bench` for versions with a known loss, and hyperfine's ratios for the same.
+"""Benchmark of how reliably `engine bench` detects a known slowdown, with hyperfine's ratios for
+comparison.
 
-A job and a command of one CPU second are compared with each version, with default flags. The part
-`idle` runs one comparison at a time. In the part `loaded`, one more than there are cores run side
-by side, and are each other's load. hyperfine gets the time that `engine bench run` has taken.
-The command has one process, except for the versions `parallel` and `serial`.
+A job and a command of one CPU second are each compared with several slowed-down versions of
+themselves, with default flags. The part `idle` runs one comparison at a time. The part `loaded`
+runs one comparison more than there are cores, side by side, so that they disturb each other.
+hyperfine gets as much time as `engine bench run` has taken.
+
+The command has one process, except in the versions `parallel` and `serial`.
 """
 
 from __future__ import annotations
@@ -41,9 +44,10 @@ from jobs import verdict_work
 
 CPU_SECONDS = 1.0
 DELAY = 0.2
-"""Share of the elapsed time that the versions lose by waiting or by running alone."""
+"""Share of the elapsed time by which the versions `sleep`, `fsync` and `serial` are slowed down."""
 VERSIONS = ("same", "cpu10", "cpu30", "sleep", "fsync", "serial", "parallel")
-"""`parallel` is a command with a process for each core, against itself."""
+"""The versions that are compared with the original. `same` and `parallel` have no slowdown;
+`parallel` compares a command that has a process for each core with itself."""
 VERDICTS = ("ok", "undecided", "worse")
 JOB = """\
 from engine.mapreduce import Job, Sum
@@ -61,7 +65,8 @@ Plan = dict[str, float]
 
 class Verdicts(Workload):
     def prepare(self) -> None:
-        """Measure the costs from which the plans follow."""
+        """Calibrate this machine: measure the cost of a unit of computation, of an fsync and of
+        start-up, from which each version's work is computed."""
         warm_bytecode()
         shutil.copy(verdict_work.__file__, self.work)
         (self.work / "text").mkdir()
@@ -101,7 +106,8 @@ class Verdicts(Workload):
         return [sys.executable, "-I", script, str(processes), ".", json.dumps(plan)]
 
     def plan(self, subject: str, version: str, cores: int) -> Plan:
-        """Return the work of a version that runs on this number of cores."""
+        """Return the amounts of computation, sleep and fsyncs that make up one version when it runs
+        on `cores` cores."""
         work = CPU_SECONDS - self.fixed[subject]
         units, delay = work / self.unit_seconds, DELAY * (self.fixed[subject] + work / cores)
         if version == "serial":
@@ -198,7 +204,8 @@ def ratios_of(results: list[dict[str, Any]], metric: str) -> list[float]:
 
 
 def real_time(results: list[dict[str, Any]]) -> str:
-    """Return B ÷ A for the elapsed time in turns, which shows the loss that was really planted."""
+    """Return the median ratio B ÷ A of the elapsed times when each version runs alone, which shows
+    how large the planted slowdown really was."""
     ratios = ratios_of(results, "seconds") + [
         1 / one for one in ratios_of(results, "mb_per_second")
     ]

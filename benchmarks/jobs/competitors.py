@@ -1,11 +1,13 @@
-r"""Competitors of the word count: the floor, the limits, engine itself, and the peers.
+r"""The programs that the word-count benchmark compares: engine, other tools ("peers"), hand-tuned C
+programs ("limits"), and commands that only start or only read the input ("floors").
 
 Each competitor gets the number of workers, the output path and the inputs. It counts words of
-Unicode letters and writes sorted `word count` lines. A
-peer that cannot run on this computer is listed with the reason, and never omitted silently.
+Unicode letters and writes sorted `word count` lines. A peer that cannot run on this computer is
+listed with the reason, and never omitted silently.
 
-Only engine syncs its output. Python's `[^\W\d_]` also matches numbers such as ², and std Rust also
-some marks. The memory of tuned Rust includes the pages of its mapped inputs.
+Only engine syncs its output. The peers' rules for words differ slightly: Python's `[^\W\d_]` also
+matches numbers such as ², and the Rust program with only std also matches some marks. The memory of
+the tuned Rust program includes the pages of its mapped inputs.
 """
 
 from __future__ import annotations
@@ -32,13 +34,14 @@ INSTALLATIONS = {
     "java": "openjdk-17-jre-headless",
     "unshare": "util-linux",
 }
-"""Program -> what to install, if that is not Debian's package of the same name."""
+"""What to install to get a program, for programs that are not in a Debian package of the same
+name."""
 TUNED_RUST, STD_RUST = "Rust, tuned", "Rust, std"
 
 
 class Peer(NamedTuple):
-    """A peer's program and its requirements. Its interpreter imports `module`, unless that is
-    ""."""
+    """Another tool to compare engine with: its `source` file in `peers/`, and the Python `module`
+    and the `program` that it needs, if any."""
 
     name: str
     source: str
@@ -80,7 +83,7 @@ class Build(NamedTuple):
 
 
 Command = Callable[[Path], list[str]]
-"""Returns the command that writes its output to a folder."""
+"""Function that takes a run's folder, and returns a command that writes its output there."""
 Missing = dict[str, str]
 """Competitor -> reason why it does not take part."""
 
@@ -154,7 +157,7 @@ def _compile(build: Build, source: Path, compiler: tuple[str, ...]) -> list[str]
 
 
 def bare_python() -> Competitor:
-    """Return the start of the interpreter, which every run of engine includes."""
+    """Return a competitor that only starts Python, a cost that every run of engine includes."""
     return Competitor("python -c pass", "floor", 1, lambda _: [sys.executable, "-c", "pass"])
 
 
@@ -168,8 +171,9 @@ def cat(inputs: Inputs) -> Competitor:
 
 
 def kernel_limit(workers: int, inputs: Inputs, build: Build) -> Competitor | str:
-    """Return a C program that uses only the kernel's headers: no Python, no messages, no run
-    files."""
+    """Return the best-case competitor: `limit.c`, which uses engine's C code for counting words,
+    but has no Python, no messages and no intermediate files. Return the compiler's message if it
+    does not build."""
     includes = [f"-I{ROOT / 'ext' / name}" for name in ("words", "shuffle", "common")]
     flags = ["-O3", "-fno-strict-aliasing", *includes]
     program = compiled(build, HERE / "jobs/limit.c", ["cc", *flags, "-o"])
@@ -185,7 +189,8 @@ def kernel_limit(workers: int, inputs: Inputs, build: Build) -> Competitor | str
 
 
 def given_limit(source: Path, workers: int, inputs: Inputs, build: Build) -> Competitor | str:
-    """Return `wc_limit.c`, built for this processor. Its fastest path needs AVX-512 VBMI2."""
+    """Build the C program of `--limit-source` (`wc_limit.c`) for this processor, and return it as a
+    competitor. Its fastest path needs AVX-512 VBMI2."""
     flags = ["-O3", "-march=native", "-DBATCH=64", "-pthread"]
     program = compiled(build, source, ["cc", *flags, "-o"])
     if isinstance(program, str):
@@ -208,7 +213,8 @@ def given_limit(source: Path, workers: int, inputs: Inputs, build: Build) -> Com
 
 
 def engine(workers: int, inputs: Inputs, *flags: str, memory: int = 0) -> Competitor:
-    """Return `engine mr run wordcount`. `memory` is in MB per worker, 0 for the default."""
+    """Return a competitor that runs `engine mr run wordcount`. `memory` is in MB per worker, 0 for
+    the default."""
     flags += ("--set", "words=letters") if inputs.has_marks else ()
     flags += ("--memory", str(memory)) if memory else ()
     ours = job("wordcount", workers, inputs, *flags)
@@ -216,7 +222,8 @@ def engine(workers: int, inputs: Inputs, *flags: str, memory: int = 0) -> Compet
 
 
 def job(app: str, workers: int, inputs: Inputs, *flags: str) -> Competitor:
-    """Return `engine mr run APP`. With 0 workers, the command chooses how it runs."""
+    """Return a competitor that runs `engine mr run APP`. With 0 workers, the command chooses their
+    number."""
     flags += ("--workers", str(workers)) if workers else ()
     command = [*engine_command(), "mr", "run", app, *map(str, inputs.paths), *flags, "--out"]
     return Competitor(
@@ -229,7 +236,8 @@ def job(app: str, workers: int, inputs: Inputs, *flags: str) -> Competitor:
 
 
 def compare_parts(folder: Path, inputs: Inputs) -> str:
-    """Compare the parts of the output, in their order."""
+    """Compare the output files of an engine job, in their order, with the expected output. Return
+    "equal" or how they differ."""
     return compare(output_parts(folder), inputs.expected)
 
 
@@ -268,7 +276,8 @@ def peer_candidates(
 
 
 def limit_candidate(workers: int, inputs: Inputs, build: Build, given: Path | None) -> Candidate:
-    """Return the given source of a limit, or else `limit.c`."""
+    """Return the name and the factory of the best-case competitor in C: the source file `given`, or
+    by default `limit.c`."""
     if given:
         return f"limit: {given.stem}", partial(given_limit, given, workers, inputs, build)
     return "limit: kernel in C", partial(kernel_limit, workers, inputs, build)

@@ -1,9 +1,10 @@
-"""Benchmark of corpora as they come: many files, compressed, archives, fields, other scripts.
+"""Benchmark of word count on inputs in realistic forms: many files, compressed files, archives,
+fields of records, and other alphabets.
 
-Each row is measured in rounds of its own, together with its peers and with *P*: engine's word count
-of the same text in a few plain files (for other scripts, of as many bytes). All are whole commands
-on a warm page cache. `cat` and the decoders discard their output, and as many of them run at a time
-as there are workers and files. `corpus_forms.py` describes the inputs.
+Each row is measured in rounds of its own, together with its peers and with a baseline called *P*:
+engine's word count of the same text in a few plain files (for other alphabets, of as many bytes).
+All are whole commands on a warm page cache. `cat` and the decoders discard their output, and as
+many of them run at a time as there are workers and files. `corpus_forms.py` describes the inputs.
 
 Every output is compared with the generator's exact counts, or with the result of a few lines of
 plain Python. A wrong output has no ratio. The exit code is 1 if an output of engine was wrong; a
@@ -36,9 +37,10 @@ from jobs.table_workload import TableWorkload
 BOOK_BYTES = 20_000
 LARGE_BOOK_BYTES = 125_000
 LARGE_BYTES_PER_FILE = 10_000
-"""The row "million" has one file for so many bytes of `--large-size`."""
+"""The row "million" creates one file for every this many bytes of `--large-size`."""
 DECODERS = {"gz": ("igzip", "isal"), "zst": ("zstd", "zstd")}
-"""Suffix -> program, and its package."""
+"""For each suffix of compressed files, the program that decompresses them, and the package that has
+it."""
 
 
 @cache
@@ -60,7 +62,8 @@ def check_answer(expected: Path, folder: Path) -> str:
 
 
 def check_table(expected: Path, folder: Path) -> str:
-    """Check the table of `engine count` without its numbers, which the generator does not count."""
+    """Check the table that `engine count` wrote. Rows for numbers, such as 1837, are ignored,
+    because the generator does not count them as words."""
     rows = (line.split(b"\t") for line in (folder / "table.tsv").read_bytes().splitlines()[1:])
     lines = (b"%b %b\n" % (row[0], row[1]) for row in rows if not row[0][:1].isdigit())
     (folder / "answer").write_bytes(b"".join(lines))
@@ -124,7 +127,8 @@ class Corpora(TableWorkload):
     def measure(
         self, size: int, taking: Sequence[Competitor], read: Iterable[Inputs], rounds: int
     ) -> list[Result]:
-        """Run the rounds. `size` is that of the text, and `read` is kept in the page cache."""
+        """Run the competitors `taking` in rounds, and return their results. `size` is the size of
+        the plain text. The files of `read` are kept in the page cache."""
         if self.options.rounds:
             os.sync()  # no run may compete with the writeback of new inputs
         files = [file for given in read for file in forms.files_of(given)]
@@ -155,13 +159,15 @@ class Corpora(TableWorkload):
     def beside_plain(
         self, title: str, plain: Corpus, given: Inputs, *taking: Competitor
     ) -> dict[str, Result]:
-        """Measure competitors that read `given` together with P."""
+        """Measure competitors that read `given`, together with the baseline *P*, engine's word
+        count of `plain`. Return the results by name."""
         taking = (self.engine("P", plain.inputs), *taking)
         rows = self.measure(plain.bytes, taking, {plain.inputs, given}, self.options.rounds)
         return self.add_rows(title, *rows)
 
     def count(self, given: Inputs) -> Competitor:
-        """Return `engine count` with its defaults, which writes the whole table."""
+        """Return a competitor that runs `engine count` with its defaults, and writes the whole
+        table."""
         workers = self.options.workers
         command = [*engine_command(), "count", *map(str, given.paths), f"--workers={workers}"]
         return Competitor(
@@ -175,9 +181,11 @@ class Corpora(TableWorkload):
     def beside_reader(
         self, what: str, given: Inputs, raw: Inputs, package: str, *program: str, both: bool = False
     ) -> None:
-        """Measure the word count of `given` together with P and a program that reads `raw`.
+        """Measure the word count of `given`, together with the baseline *P* (the same text in plain
+        files) and a `program`, such as a decompressor, that only reads `raw`.
 
-        With `both`, `engine count` is measured too, and the target is lower.
+        The target is relative to the sum of those two times. With `both`, `engine count` is
+        measured too, and the target is stricter.
         """
         title, name = f"{size_name(self.text.bytes)} in {what}", " ".join(program)
         ours = [self.engine("engine", given)]
@@ -197,7 +205,8 @@ class Corpora(TableWorkload):
             self.add_ratio(title, rows, one.name, ["P", name], 1.2 if both else 1.25)
 
     def watched(self, title: str, size: int, given: Inputs) -> Footprint | None:
-        """Return the peaks of one word count, or None if its output is wrong."""
+        """Run one word count and return its peak memory and disk use, or None if its output is
+        wrong."""
         peaks = Footprint(self.work)
         ours = self.engine("engine, sampled", given)._replace(watch=peaks.sample)
         (row,) = self.measure(size, [ours], [given], rounds=0)
@@ -216,7 +225,9 @@ class Corpora(TableWorkload):
         self.beside_reader(what, given, given, package, program, "-dc")
 
     def archive(self, suffix: str, peer_suffix: str) -> None:
-        """Measure a tar file. igzip reads no zip files, so it gets the same stream as .tar.gz."""
+        """Measure the word count of a compressed tar file. The decompressor that it is compared
+        with reads the same data compressed as `peer_suffix`, because igzip cannot read zip files.
+        """
         given, raw = (forms.archive(self.text, one, self.books) for one in (suffix, peer_suffix))
         program, package = DECODERS[peer_suffix]
         what = f"a .tar.{suffix} of {self.books:,} books"

@@ -1,4 +1,5 @@
-"""One generated text in the forms of real corpora, and the expected outputs of jobs on it.
+"""Converts one generated text into the forms that real corpora have, such as archives or JSON
+lines, and computes the expected outputs of jobs on it.
 
 The text is cut at line ends only, so every form has the word counts of the plain files. A form is
 written once, into a folder beside those files, and is reused by later runs.
@@ -44,15 +45,18 @@ FOLDER_FILES = 1_000
 DEVANAGARI = str.maketrans(
     "Aaeioubcdfghjklmnpqrstvwxyzéèêàâäöüñçåø", "अाेिोुबचदफगहजकलमनपखरसतवशषयझटठडढणथधभञछघङ"
 )
-"""Vowels become vowel signs, which are combining marks. "A" precedes one that begins a word."""
+"""Table that transliterates Latin letters into Devanagari. Vowels become vowel signs, which are
+combining marks; the caller puts "A", the letter अ, before a vowel that begins a word."""
 DEVANAGARI_GROWTH = 2.69
-"""Bytes of the transliteration for each byte of the text."""
+"""Factor by which the transliteration into Devanagari enlarges a text in bytes."""
 GREP_WORD_SHARE = 1 / 20_000
-"""Frequency of each word of the pattern, like that of a name in a collection of books."""
+"""Relative frequency of the words that the benchmark of grep searches for, like that of a name in a
+collection of books."""
 
 
 def written_once(corpus: Corpus, name: str, write: Callable[[Path], object]) -> Path:
-    """Return the folder of a form of the corpus. Unless it exists, `write` fills it first."""
+    """Return the cache folder `name` beside a corpus. If it does not exist yet, `write` is called
+    to fill it."""
     plain = corpus.inputs.expected.parent
     return filled_once(plain.with_name(f"{plain.name}-{name}"), write)
 
@@ -70,7 +74,8 @@ def filled_once(folder: Path, write: Callable[[Path], object]) -> Path:
 
 
 def form(corpus: Corpus, name: str, write: Callable[[Path], object]) -> Inputs:
-    """Return a folder with the words of the corpus as the only input."""
+    """Return inputs that consist of one folder with the corpus in another form. `write` fills the
+    folder on first use; the expected counts are those of the corpus."""
     return Inputs((written_once(corpus, name, write),), corpus.inputs.expected)
 
 
@@ -96,7 +101,7 @@ def pieces(corpus: Corpus, count: int) -> Iterator[bytes]:
 
 
 def small_files(corpus: Corpus, count: int) -> Inputs:
-    """Return the text in `count` files, in subfolders of FOLDER_FILES."""
+    """Return the text cut into `count` files, with `FOLDER_FILES` of them in each subfolder."""
 
     def write(to: Path) -> None:
         for number, piece in enumerate(pieces(corpus, count)):
@@ -166,7 +171,8 @@ def archive(corpus: Corpus, suffix: str, books: int, copies: int = 1) -> Inputs:
 
 
 def record_files(corpus: Corpus) -> Iterator[list[dict[str, Any]]]:
-    """Yield the records of as many files as the corpus has. Their field "text" has the text."""
+    """Yield the corpus as lists of records, as many lists as it has files. The field "text" of each
+    record has a piece of the text."""
     files = len(corpus.inputs.paths)
     per_file = max(1, corpus.bytes // files // RECORD_BYTES)
     texts = enumerate(pieces(corpus, files * per_file))
@@ -203,7 +209,8 @@ def parquet(corpus: Corpus) -> Inputs:
 
 
 def devanagari(folder: Path, size: int) -> Inputs:
-    """Return about `size` bytes of transliterated text, since the generator writes no marks."""
+    """Return about `size` bytes of text in Devanagari. It is transliterated from Latin text,
+    because the generator cannot write combining marks."""
     latin = inputs.generated(folder, "natural", int(size / DEVANAGARI_GROWTH))
 
     def transliterated(path: Path) -> str:
@@ -226,13 +233,14 @@ def write_lines(path: Path, lines: Iterable[str]) -> None:
 
 
 def with_expected(corpus: Corpus, name: str, lines: Iterable[str]) -> Inputs:
-    """Return the plain files with another expected output. Only the first run reads `lines`."""
+    """Return the corpus's plain files as inputs, with `lines` as the expected output. The lines are
+    cached on disk, so only the first run consumes the iterable."""
     folder = written_once(corpus, name, lambda to: write_lines(to / "expected", lines))
     return corpus.inputs._replace(expected=folder / "expected")
 
 
 def index_lines(corpus: Corpus) -> Iterator[str]:
-    """Yield the output of `index`."""
+    """Yield the lines that the job `index` must write for this corpus."""
     documents = defaultdict(list)
     for path in corpus.inputs.paths:
         for word in set(WORD.findall(path.read_text("utf-8"))):
@@ -249,7 +257,7 @@ def grep_pattern(corpus: Corpus) -> str:
 
 
 def grep_lines(corpus: Corpus, pattern: str) -> Iterator[str]:
-    """Yield the output of `grep`."""
+    """Yield the lines that the job `grep` must write for this corpus and pattern."""
     for path in corpus.inputs.paths:
         lines = filter(re.compile(pattern).search, path.read_text("utf-8").splitlines())
         yield from (f"{path.name}:{line}" for line in lines)

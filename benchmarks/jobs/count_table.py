@@ -1,15 +1,16 @@
 """Benchmark of `engine count`: its sorted table, counts by document, stems and collocations.
 
-The row `table` compares the command with its defaults, written as CSV, with *P*: `engine mr run
-wordcount` on the same generated text. The row `documents` cuts that text into files of 20 kB, and
-compares `--by document`, written as Parquet, with `CountVectorizer`, which writes no matrix. The
-row `collocations` compares `--collocations` with `--ngram 1-2`, both printed and written as CSV,
-and runs NLTK's `BigramCollocationFinder` once, which writes no table. The row `words` compares
-`--words prose` and `--stem english` with the defaults, all written as CSV.
+* `table` compares the command with its defaults, written as CSV, with the baseline *P*: `engine mr
+  run wordcount` on the same generated text.
+* `documents` cuts that text into files of 20 kB. It compares `--by document`, written as Parquet,
+  with `CountVectorizer`, which writes no matrix.
+* `collocations` compares `--collocations` with `--ngram 1-2`, both printed and written as CSV. It
+  also runs NLTK's `BigramCollocationFinder` once, which writes no table.
+* `words` compares `--words prose` and `--stem english` with the defaults, all written as CSV.
 
-The words of this text are its runs of letters and digits. The CSV is compared with a table made in
-plain Python; of the Parquet file, the totals of all words and the rows of about 50 documents are.
-Of the collocations, the first 1,000 are compared with those of NLTK.
+The words of this text are its runs of letters and digits. The CSV is checked against a table made
+in plain Python. In the Parquet file, the totals of all words and the rows of about 50 documents are
+checked. The first 1,000 collocations are checked against those of NLTK.
 """
 
 from __future__ import annotations
@@ -43,7 +44,8 @@ CHECKED_DOCUMENTS = 50
 
 
 def count_words(path: Path) -> Counter[str]:
-    """Return the words of a file. Splitting at spaces first is several times as fast."""
+    """Count the words of a file. It splits at spaces before applying the regular expression, which
+    is several times as fast."""
     found: Counter[str] = Counter()
     for token, count in Counter(path.read_text().split()).items():
         for word in re.findall(r"\w+", token):
@@ -85,7 +87,8 @@ class CountTable(Corpora):
 
     @cached_property
     def expected(self) -> Path:
-        """The CSV of the text."""
+        """The path of the CSV table that `engine count` must write for the text, computed in plain
+        Python."""
 
         def write(to: Path) -> None:
             counts, documents = Counter[str](), Counter[str]()

@@ -31,7 +31,7 @@ BOUND = 1.25
 PAGE_BYTES = 20_000
 PARAGRAPH_WORDS = 60
 MARKED_WORDS = 6
-"""One of so many words has markup, which gives about the share of markup in Wikipedia."""
+"""Every word at this interval gets markup, which gives about the share of markup in Wikipedia."""
 CHINESE = """
     的 了 在 是 和 我们 他们 一个 没有 这个 可以 中国 世界 时间 问题 工作 发展 经济 社会 国家 政府
     学生 老师 朋友 大学 学习 研究 历史 文化 城市 公司 市场 技术 生活 孩子 今天 已经 因为 所以 但是
@@ -40,14 +40,16 @@ CHINESE = """
 
 
 def documents(text: Corpus, size: int = PAGE_BYTES) -> Iterator[list[list[str]]]:
-    """Yield the words of the paragraphs of each document."""
+    """Cut the text into documents of about `size` bytes, and yield each as a list of paragraphs,
+    which are lists of words."""
     for piece in forms.pieces(text, max(1, text.bytes // size)):
         words = piece.decode().split()
         yield [words[at : at + PARAGRAPH_WORDS] for at in range(0, len(words), PARAGRAPH_WORDS)]
 
 
 def marked(words: list[str], *markups: str) -> str:
-    """Return a paragraph in which some words have one of the markups."""
+    """Join words into a paragraph, wrapping every `MARKED_WORDS`-th word in one of the `markups`,
+    which are format strings."""
     return " ".join(
         word if at % MARKED_WORDS else markups[at // MARKED_WORDS % len(markups)].format(word)
         for at, word in enumerate(words, 1)
@@ -111,7 +113,7 @@ def write_pdf(text: Corpus, to: Path) -> None:
 
 
 def write_chinese(text: Corpus, to: Path) -> None:
-    """Write as many bytes as the text has, in sentences of random words."""
+    """Write Chinese files of the same sizes as the corpus's files, in sentences of random words."""
     rng, words = random.Random(1), CHINESE.split()
     weights = [1 / rank for rank in range(2, len(words) + 2)]
     for path in text.inputs.paths:
@@ -122,7 +124,8 @@ def write_chinese(text: Corpus, to: Path) -> None:
 
 
 def write_segmented(chinese: Inputs, to: Path) -> None:
-    """Write a word of Latin letters for each word that ICU finds."""
+    """Write a copy of Chinese text in which each word that ICU finds is replaced by a distinct word
+    of Latin letters and digits, with spaces between them."""
     from icu4py.breakers import WordBreaker
 
     for path in map(Path, forms.files_of(chinese)):
@@ -138,7 +141,8 @@ ROWS: dict[str, tuple[str, int, Callable[[Corpus, Path], None]]] = {
     "pdf": ("PDF", 9_000_000, write_pdf),
     "chinese": ("Chinese", 30_000_000, write_chinese),
 }
-"""Name -> title, bytes of text for which the library needs some seconds, and the writer."""
+"""The benchmark's rows by name: title, bytes of text, and the function that writes the documents.
+Each size keeps the extraction library busy for a few seconds."""
 
 
 class Extraction(Corpora):
@@ -152,7 +156,8 @@ class Extraction(Corpora):
                 self.missing[name] = f"`{error.name}` not found; install the extra `text`"
 
     def count(self, name: str, given: Inputs, tables: list[list[int]]) -> Competitor:
-        """Return `engine count`, whose counts must be those of the first of the `tables`."""
+        """Return a competitor that runs `engine count`. The first run stores its counts in
+        `tables`, and all later runs must match them."""
 
         def check(folder: Path) -> str:
             rows = (folder / "answer.tsv").read_bytes().splitlines()[1:]

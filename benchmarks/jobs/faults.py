@@ -1,13 +1,14 @@
-"""Cost of faults in a job on two cores, for a Python job and for word count.
+"""Benchmark of how much faults slow down a job on two cores, for a Python job and for word count.
 
-Runs with and without faults alternate, and all are observed in the same way:
+Runs with and without faults alternate, and all are observed in the same way. The faults are:
 
-* one or two killed: the workers with the most CPU time get SIGKILL at half of the clean time. A
-  kill is *noticed* when the dead process has been reaped, as seen from outside;
-* one stopped: from its start, one worker is stopped for 90 of every 100 ms, with and without copies
-  of its tasks;
-* coordinator killed: SIGKILL when its journal has a third of the splits, then `--resume`. Tasks
-  *done again* are the attempts of the second coordinator beyond the tasks that the journal lacked.
+* One or two killed: the workers with the most CPU time get SIGKILL after half the time of a run
+  without faults. A kill counts as *noticed* when the dead process has been reaped.
+* One stopped: from its start, one worker is stopped for 90 of every 100 ms. This is run with and
+  without backup copies of its tasks.
+* Coordinator killed: it gets SIGKILL when its journal has a third of the splits, and the job
+  continues with `--resume`. Tasks *done again* are the attempts of the second coordinator beyond
+  those needed for the tasks that the journal lacked.
 
 The outputs of every run are compared with those of a run without faults.
 """
@@ -194,7 +195,8 @@ class JobUnderFaults:
         )
 
     def kill_coordinator(self) -> dict[str, Any]:
-        """Kill and resume the job; return how many tasks were finished, and done again."""
+        """Kill the coordinator partway through the job, and resume the job. Return how many tasks
+        were finished at the kill, and how many were needlessly done again."""
         folder = self.work / "resumed"
         out = folder / "answer"
         command = [*engine_command(), *self._words, str(out)]
@@ -225,7 +227,8 @@ def output_files(out: Path) -> Any:
 
 
 def read_job_state(out: Path, copy: Path, splits: int) -> JobState | None:
-    """Return the state in a job's journal, or None. A copy is read, since opening may repair it."""
+    """Return the job's state as its journal records it, or None if there is none yet. It reads a
+    copy of the journal, because opening a journal may truncate it."""
     try:
         journal, records = Journal.open(str(shutil.copy(out / ".job" / "journal", copy)))
     except (OSError, EngineError):

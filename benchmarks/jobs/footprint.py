@@ -13,7 +13,8 @@ SAMPLE_SECONDS = 0.02
 
 
 class Footprint:
-    """Peaks in bytes. `sample` is the `watch` of a competitor."""
+    """Peak memory and disk use of a job, in bytes. Pass `sample` as the `watch` of a `Competitor`
+    to collect them."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder

@@ -25,8 +25,9 @@ class Corpus(NamedTuple):
 
     name: str
     kind: str
-    """Kind of its table: "books" (or as much text), "small", "repeated", "natural" or
-    "cardinal"; "large repeated" or "large natural" at the larger size."""
+    """The kind of corpus, which selects the performance targets: "books" (real ones, or as much
+    generated text), "small", "repeated", "natural" or "cardinal". At `--large-size` it is "large
+    repeated" or "large natural"."""
     inputs: Inputs
     bytes: int
     words: int
@@ -60,7 +61,8 @@ def describe(name: str, kind: str, inputs: Inputs) -> Corpus:
 
 
 def books(texts: Path, work: Path, count: int = 0) -> Corpus:
-    """Return the first `count` texts of a folder (0: all), and write their expected counts."""
+    """Return the first `count` texts of a folder (all if 0) as a corpus, and write their expected
+    counts."""
     paths = sorted(texts.resolve().glob("*.txt"))
     paths = paths[:count] if count else paths
     if not paths:
@@ -74,7 +76,8 @@ def books(texts: Path, work: Path, count: int = 0) -> Corpus:
 
 
 def repeated(folder: Path, original: Corpus, size: int) -> Corpus:
-    """Write whole copies of a corpus, about `size` bytes, unless they exist from an earlier run."""
+    """Return a corpus of about `size` bytes that consists of whole copies of `original`. Files from
+    an earlier run are reused."""
     text = b"".join(path.read_bytes() + b"\n" for path in original.inputs.paths)
     copies = max(1, round(size / len(text)))
     files = min(copies, max(8, size // FILE_BYTES))
@@ -89,8 +92,8 @@ def repeated(folder: Path, original: Corpus, size: int) -> Corpus:
 
 
 def write_copies(path: Path, text: bytes, copies: int) -> None:
-    """Write a file unless it is complete. It is synced, so that no measurement competes with its
-    writeback."""
+    """Write `copies` copies of `text` to a file, unless it already has that size. The file is
+    synced, so that no measurement competes with its writeback."""
     if path.exists() and path.stat().st_size == copies * len(text):
         return
     try:

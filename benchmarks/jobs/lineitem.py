@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 GROUP_ROWS = 122_880
-"""The rows of a row group, as DuckDB writes them."""
+"""Number of rows in a Parquet row group, the same as DuckDB writes."""
 _WORDS = (
     "furiously carefully quickly slyly blithely final ironic even bold regular special pending "
     "express unusual silent deposits requests accounts packages foxes ideas theodolites pinto "

@@ -63,7 +63,8 @@ def parse() -> argparse.Namespace:
 
 
 def write_expected(job: str, paths: Sequence[Path], expected: Path) -> int:
-    """Write the output with one loop and one dictionary, without `combine`. Returns its keys."""
+    """Compute a job's expected output with one loop and one dictionary, without `combine`, and
+    write it to a file. Return the number of keys."""
     functions = JOBS[job]
     groups: defaultdict[str, list[Any]] = defaultdict(list)
     for path in paths:

@@ -1,10 +1,10 @@
-"""Results of jobs as Markdown tables and as JSON.
+"""Results of the benchmarks of jobs, as Markdown tables and as JSON.
 
-In the tables, `x limit` is the median wall time divided by that of the table's limit: the given
-`wc_limit` if there was one, otherwise the C program that uses the kernel's headers. `MB/s a core`
-divides by the CPU seconds of all processes, so more threads do not improve it. *others* marks a row
-that other processes disturbed in most rounds: use its CPU seconds. *first run* marks a row that was
-measured once, because more runs would have exceeded `--patience`.
+In the tables, `x limit` is the median wall time divided by that of the table's "limit", its
+hand-tuned best case. For word count that is the C program of `--limit-source`, or by default
+`limit.c`. `MB/s a core` divides by the CPU seconds of all processes, so more threads do not improve
+it. *others* marks a row that other processes disturbed in most rounds: use its CPU seconds. *first
+run* marks a row that was measured only once, because more runs would have exceeded `--patience`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ class Table(NamedTuple):
     """Results that were measured in the same rounds."""
 
     kind: str
-    """Kind that selects targets: "natural", "cardinal" …"""
+    """The kind of table, such as "natural" or "sort", which selects its performance targets in
+    `targets.RULES`."""
     title: str
     about: str
     rows: tuple[Result, ...]
@@ -91,7 +92,8 @@ def table_lines(table: Table) -> str:
 
 
 def limit_of(rows: Iterable[Result]) -> Result | None:
-    """Return the limit with most workers."""
+    """Return the successful row of kind "limit" (a hand-tuned best case) that has the most workers,
+    or None."""
     limits = [row for row in rows if row.kind == "limit" and not row.failed]
     return max(limits, key=lambda row: row.workers, default=None)
 

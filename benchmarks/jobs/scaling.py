@@ -69,7 +69,8 @@ def count_command(
 
 
 def has_articles(folder: Path) -> str:
-    """Check that WikiExtractor wrote some text, whose words differ from engine's."""
+    """Check only that WikiExtractor wrote some text. Its words differ from engine's, so they cannot
+    be compared."""
     return "n/a" if any(path.stat().st_size for path in folder.glob("text/*/*")) else "no articles"
 
 
@@ -106,14 +107,16 @@ class Scaling(Corpora):
     def exact_count(
         self, name: str, paths: tuple[Path, ...], *flags: str, out: str = "table.csv"
     ) -> Count:
-        """Return a count of plain text, whose table must have the bytes of the reference."""
+        """Describe a run of `engine count` on plain text, whose table must equal the reference
+        table byte for byte."""
         reference = self.reference(self.texts, name, paths, *flags)
         return Count(paths, partial(same_bytes, reference), flags, out)
 
     # --- competitors, rounds and targets ---------------------------------------------------------
 
     def counting(self, name: str, count: Count, workers: int = 0) -> Competitor:
-        """Return `engine count` of the baseline if that is the name, or of this installation."""
+        """Return a competitor that runs `engine count`: that of the earlier release if `name` is
+        `BASELINE`, and otherwise that of this installation."""
         program = [self.options.baseline] if name == BASELINE else engine_command()
         workers = workers or self.options.workers
         command = partial(count_command, program, count.paths, count.flags, workers)
@@ -128,8 +131,8 @@ class Scaling(Corpora):
     def compare(
         self, title: str, size: int, count: Count, *others: Competitor
     ) -> dict[str, Result]:
-        """Measure a count beside the baseline and `others`, and then its threads. Returns the
-        results by name."""
+        """Measure a count together with the earlier release and `others`, and then record the CPU
+        time of its threads. Return the results by name."""
         options = self.options
         names = (ENGINE, BASELINE) if options.baseline else (ENGINE,)
         taking = [*(self.counting(name, count) for name in names), *others]
@@ -144,7 +147,8 @@ class Scaling(Corpora):
         return {row.name: row for row in rows}
 
     def profile(self, title: str, size: int, count: Count) -> list[Result]:
-        """Run a count once with many workers, and keep its profile if its table is right."""
+        """Run a count once with `--many-workers`, recording the CPU time of each thread. Keep these
+        times if the count's table is right."""
         workers = self.options.many_workers
         if not workers:
             return []
@@ -186,7 +190,8 @@ class Scaling(Corpora):
             self.add_ratio(title, rows, ENGINE, [peer.name], None)
 
     def wiki_extractor(self, dump: Dump) -> list[Competitor]:
-        """Return the peer if it is installed. Like engine, it expands no templates."""
+        """Return a list with WikiExtractor as a competitor, or [] if it is not installed. Like
+        engine, it is set to expand no templates."""
         python, workers = self.build.python, self.options.workers
         if not competitors.importable(python, "wikiextractor"):
             self.missing[WIKI_PEER] = "`wikiextractor` not found; install the extra `peers`"
@@ -200,7 +205,8 @@ class Scaling(Corpora):
         ]
 
     def beside_decoder(self, title: str, path: Path, bound: float, *decoder: str) -> None:
-        """Measure the count of a compressed file together with P and a parallel decoder."""
+        """Measure the count of a compressed file, together with the count of the same text
+        uncompressed (*P*) and a parallel decompressor."""
         plain, name = self.exact_count("joined", (self.texts.joined(),)), " ".join(decoder)
         others = [self.counting("P", plain)]
         if self.is_installed(decoder[0], decoder[0]):
@@ -232,7 +238,8 @@ class Scaling(Corpora):
         self.goals.append(Target(f"{title}: the busiest thread's share", share, 10, "%"))
 
     def ngram_peers(self, name: str, size: int, count: Count) -> list[Competitor]:
-        """Return engine with the peers' rule for words, and then the peers; or nothing."""
+        """Return the competitors for counting n-grams: engine with the peers' definition of a word,
+        followed by the peers. Return [] if no peer is available."""
         programs, workers = {}, self.options.workers
         for peer in (peer for peer in NGRAM_PEERS if peer.name in self.options.peers):
             if isinstance(program := competitors.command_prefix(peer, self.build), str):

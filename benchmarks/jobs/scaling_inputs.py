@@ -20,7 +20,8 @@ from jobs.inputs import Corpus
 
 SMALL_BYTES = 3_000_000
 XZ_BLOCK_BYTES = 24 << 20
-"""The size that `xz -T2` chooses. A small text gets smaller blocks."""
+"""Size of a block in the xz file, the same as `xz -T2` chooses. A small text gets smaller
+blocks."""
 XZ_BLOCKS_MIN = 8
 DUMP_HEAD = """<mediawiki>
 <siteinfo>
@@ -39,7 +40,7 @@ MARKUPS = (
 
 
 class Source:
-    """Input files, and the files that are made from them."""
+    """Input files, with a cache folder for files that are derived from them."""
 
     def __init__(self, paths: Sequence[Path], cache: Path) -> None:
         self.paths = tuple(paths)
@@ -47,7 +48,8 @@ class Source:
         self.folder = cache / f"scaling-{hashlib.sha256(repr(identity).encode()).hexdigest()[:12]}"
 
     def made(self, name: str, write: Callable[[Path], object]) -> Path:
-        """Return the path of a file with this name. Unless it exists, `write` creates it first."""
+        """Return the path of the derived file `name`. If it is not cached yet, `write` is called to
+        create it."""
         self.folder.mkdir(parents=True, exist_ok=True)
         return forms.filled_once(self.folder / name, lambda folder: write(folder / name)) / name
 
@@ -67,7 +69,7 @@ class Texts(Source):
         return self.made("all.txt", write)
 
     def small(self) -> Path:
-        """Return the first lines of the text."""
+        """Return the path of a file with about the first `SMALL_BYTES` of the text."""
 
         def write(to: Path) -> None:
             with self.joined().open("rb") as file:
@@ -76,7 +78,8 @@ class Texts(Source):
         return self.made("small.txt", write)
 
     def bzip2(self) -> Path:
-        """Return the text in one stream, as the command `bzip2` writes it."""
+        """Return the path of a file with the text as a single bzip2 stream, as the command `bzip2`
+        writes it."""
 
         def write(to: Path) -> None:
             with self.joined().open("rb") as plain, bz2.open(to, "wb") as file:
@@ -85,7 +88,8 @@ class Texts(Source):
         return self.made("all.txt.bz2", write)
 
     def xz(self) -> Path:
-        """Return the text in several blocks, which Python's `lzma` cannot write."""
+        """Return the path of an xz file with the text in several blocks. The command `xz` writes
+        it, because Python's `lzma` cannot write blocks."""
 
         def write(to: Path) -> None:
             block_bytes = min(XZ_BLOCK_BYTES, self.bytes // XZ_BLOCKS_MIN + 1)
@@ -101,7 +105,7 @@ class Dump(Source):
 
     @cached_property
     def bytes(self) -> int:
-        """The size of the XML."""
+        """The size of the dump's XML after decompression."""
 
         def write(to: Path) -> None:
             with bz2.open(self.paths[0]) as file:
@@ -111,7 +115,8 @@ class Dump(Source):
 
 
 def generated_dump(text: Corpus) -> Path:
-    """Return a dump of a generated text, in lines like Wikipedia's, which WikiExtractor needs."""
+    """Return the path of a MediaWiki dump made from a generated text. Its line breaks are placed as
+    in Wikipedia's dumps, which WikiExtractor depends on."""
 
     def write(to: Path) -> None:
         with bz2.open(to / "dump.xml.bz2", "wt", encoding="utf-8") as file:

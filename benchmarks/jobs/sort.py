@@ -33,7 +33,7 @@ from jobs.table_workload import TableWorkload
 RECORD_BYTES = 100
 CHARACTERS = bytes(range(ord("0"), ord("0") + 64))
 PRINTABLE = CHARACTERS * 4
-"""Translation of random bytes."""
+"""Table for `bytes.translate` that maps random bytes to printable characters."""
 CHUNK_RECORDS = 100_000
 
 
@@ -75,7 +75,8 @@ def read_chunks(paths: Iterable[Path]) -> Iterator[bytes]:
 
 
 class Verifier:
-    """Verifier of the outputs for one input."""
+    """Checks that an output is the sorted input, given the input's size and the sum of its lines'
+    checksums."""
 
     def __init__(self, size: int, checksum_sum: int) -> None:
         self.size, self.checksum_sum = size, checksum_sum
@@ -104,7 +105,7 @@ class Verifier:
 
 
 class Sort(TableWorkload):
-    """Benchmark with one table."""
+    """The benchmark of sorting, whose result is a single table."""
 
     verifier: Verifier
 

@@ -30,7 +30,8 @@ def same_bytes(reference: Path, table: Path) -> str:
 
 
 def same_rows(reference: Path, table: Path) -> str:
-    """Compare all but the header and the last column, which each program formats in its own way."""
+    """Compare two tables without their header and their last column, which each program formats in
+    its own way."""
     with opened(reference) as expected, opened(table) as found:
         rows = islice(zip_longest(expected, found, fillvalue=b""), 1, None)
         for number, (one, other) in enumerate(rows, 1):
@@ -45,7 +46,8 @@ def read_counts(table: Path) -> Counter[str]:
 
 
 def similar_words(reference: Path, table: Path) -> str:
-    """Allow a few missing and extra words, since parsers of wikitext differ on broken markup."""
+    """Compare the word counts of two tables, allowing a few missing and extra words, since parsers
+    of wikitext differ on broken markup."""
     expected, found = read_counts(reference), read_counts(table)
     different = (expected - found).total() + (found - expected).total()
     if different < DIFFERENT_WORDS_MAX * expected.total():

@@ -17,7 +17,8 @@ from jobs.targets import check_targets
 
 
 class TableWorkload(Workload):
-    """Benchmark whose `execute` calls `add_table`, and puts absent competitors into `missing`."""
+    """Base class of benchmarks whose results are tables of competitors. A subclass's `execute`
+    calls `add_table`, and records in `missing` the competitors that cannot run."""
 
     def __init__(self, options: argparse.Namespace, work: Path) -> None:
         super().__init__(options, work)

@@ -25,7 +25,8 @@ EVERYDAY_BOUNDS = {
     "spark": {"": 0.333},
     "TPC-H Q1": {"": 2.5},
 }
-"""Time relative to the peer, by job and end of the name of engine's row."""
+"""Targets for the everyday jobs: job -> suffix of the name of engine's row -> maximum time relative
+to the peer."""
 
 
 def check_targets(tables: Sequence[Table]) -> tuple[Target, ...]:
@@ -68,7 +69,8 @@ def start(table: Table) -> Iterable[Target]:
 
 
 def books(table: Table) -> Iterable[Target]:
-    """Yield 60 ms, and the same as a ratio to a Python that starts in 20 ms."""
+    """Yield the targets for counting a few books: 60 ms, and three times the start of bare Python,
+    which is the same if Python starts in 20 ms."""
     ours, python = find(table, "engine"), find(table, "floor", "python")
     yield Target(f"{table.title}, whole command", milliseconds(ours), 60, "ms")
     yield Target(f"{table.title}, time relative to bare Python", ratio(ours, python), 3, "x")
@@ -92,7 +94,8 @@ def gigabyte(table: Table) -> Iterable[Target]:
 
 
 def growth(table: Table, large: Table) -> Iterable[Target]:
-    """Yield that more of the same text changes neither the ratio to the limit nor the memory."""
+    """Yield the targets for a larger amount of the same text: neither the time relative to the C
+    program nor the memory may grow much."""
     before, after = relative_to_limit(table), relative_to_limit(large)
     change = after / before if before and after else None
     yield Target(f"{large.title}, time relative to {limit_name(large)}", after, 1.15, "x")

@@ -37,7 +37,8 @@ def parse() -> argparse.Namespace:
 
 
 def expected_lines(path: Path) -> list[str]:
-    """Return the answer, computed with integers: NumPy's in a batch, and Python's beyond it."""
+    """Return the exact answer of the query. It is computed in integers: NumPy's within a batch, and
+    Python's for the totals."""
     import numpy as np
     import pyarrow as pa
     from pyarrow import compute, parquet
@@ -63,7 +64,7 @@ def expected_lines(path: Path) -> list[str]:
 
 
 class Tpch(Everyday):
-    """Benchmark with one table."""
+    """The benchmark of query 1 of TPC-H, whose result is a single table."""
 
     def execute(self) -> None:
         path, workers = self.work / "lineitem.parquet", self.options.workers

@@ -1,4 +1,5 @@
-"""Work with a known loss, for `compare_verdicts`: a job calls `run_piece`, or this is the command.
+"""Synthetic work with a known slowdown, which `compare_verdicts` measures. A job calls `run_piece`,
+or this file runs as a command.
 
 usage: python verdict_work.py PROCESSES FOLDER PLAN_AS_JSON
 """
@@ -30,8 +31,8 @@ def sync(count: float, folder: str) -> None:
 
 
 def run_piece(number: int, folder: str, plan: dict[str, float]) -> None:
-    """Do a piece's share of the plan's units, seconds of sleep and syncs. The first piece also has
-    the units that run alone."""
+    """Do one of `PIECES` equal shares of the plan's computation, sleep and fsyncs. Piece 0 also
+    does the computation that is not divided (`alone`)."""
     compute(plan["units"] / PIECES + (plan.get("alone", 0) if number == 0 else 0))
     if "sleep" in plan:
         time.sleep(plan["sleep"] / PIECES)

@@ -47,7 +47,7 @@ CORPORA = ("books", "small", "repeated", "natural", "cardinal")
 SHORT_ROUNDS = 31
 """Rounds for commands of a few milliseconds, whose times vary most."""
 LARGE_ROUNDS = 3
-"""Most rounds at `--large-size`."""
+"""Maximum number of rounds for the corpus of `--large-size`."""
 
 
 def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
@@ -83,8 +83,12 @@ def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
 
 
 def predict(seen: Sequence[tuple[int, float]], size: int) -> float:
-    """Predict the seconds for `size` bytes by a line through the smallest and the largest corpus so
-    far, since most peers start slowly. Similar sizes would give a slope that is only noise."""
+    """Predict a competitor's seconds for `size` bytes from `seen`, its (bytes, seconds) so far.
+
+    The prediction is a line through the smallest and the largest corpus, which allows for the slow
+    start of most peers. If their sizes are similar, the slope would be only noise, so the time of
+    the largest is returned.
+    """
     (small, little), (large, much) = min(seen, default=(0, 0.0)), max(seen, default=(0, 0.0))
     if large <= 2 * small:
         return much
@@ -207,7 +211,8 @@ class WordCount(Workload):
         return competitors.limit_candidate(workers, given, self.build, self.options.limit_source)
 
     def ours(self, corpus: Corpus) -> list[Candidate]:
-        """Return engine, with less and less memory where memory matters."""
+        """Return the ways to run engine on this corpus: with its defaults, or for the corpus with
+        very many distinct words, with three memory limits."""
         engine = partial(competitors.engine, self.options.workers, corpus.inputs)
         budgets = (512, 64, 16) if corpus.kind == "cardinal" else (0,)
         return [("engine", partial(engine, memory=memory)) for memory in budgets]

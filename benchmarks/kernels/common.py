@@ -1,7 +1,8 @@
-"""The table of workloads, and the data that they share.
+"""Registry of the workloads that time compiled code, and the data that they share.
 
-A workload is named KERNEL.WHAT. It is called before each turn, in a temporary working directory,
-and returns the function to time. That takes a few milliseconds, and may write to the file "out".
+A workload is named KERNEL.WHAT, after the compiled module that it times. It is a function that is
+called before each timed run, in a temporary working directory, and returns the function to time.
+That function takes a few milliseconds, and may write to the file "out".
 """
 
 from __future__ import annotations
@@ -21,7 +22,9 @@ MERGE = {"job": 1, "partition": 0, "memory": MEMORY}
 
 
 def workload(name: str, *arguments: Any) -> Callable[[Callable[..., Run]], Callable[..., Run]]:
-    """Register a function with these arguments. One whose runs are repeatable may have `@cache`."""
+    """Return a decorator that registers a function, called with `arguments`, as the workload
+    `name`. If its timed function can run repeatedly, add `@cache` so that the set-up runs only
+    once."""
 
     def register(function: Callable[..., Run]) -> Callable[..., Run]:
         WORKLOADS[name] = partial(function, *arguments)
@@ -47,7 +50,8 @@ def descriptor(name: str) -> int:
 
 
 def output() -> int:
-    """Return the output file at its start. Overwriting takes the system less time than growing."""
+    """Return the descriptor of the file "out", positioned at its start. It is not truncated,
+    because overwriting a file costs the system less than extending it."""
     os.lseek(descriptor("out"), 0, os.SEEK_SET)
     return descriptor("out")
 
@@ -91,6 +95,7 @@ def text_words() -> list[str]:
 
 
 def sections(name: str, write: Callable[[int, int], Any]) -> list[tuple[int, int, int]]:
-    """Return four segments, each written by `write(descriptor, number)` to a file of its own."""
+    """Write four sorted segments, each to its own file by `write(descriptor, number)`, and return
+    (descriptor, offset, length) of each."""
     files = [descriptor(f"{name}-{number}") for number in range(4)]
     return [(fd, *write(fd, number)[0][:2]) for number, fd in enumerate(files)]

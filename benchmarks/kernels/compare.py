@@ -1,9 +1,10 @@
-"""CPU time of every kernel, alone or against another build, such as one with other compiler flags.
+"""Benchmark of the CPU time of every compiled kernel, alone or against another build, such as one
+with other compiler flags.
 
-A round starts one process for each build. They run each workload once to compare their results, and
-then repeat it in a duet (`harness/duets.py`). Each round has new processes, because the memory
-layout of a process can change its speed by several percent. Both builds need the same Python and
-the same interfaces. `--rounds 0` only compares the results.
+A round starts one process for each build. The processes run each workload once to compare their
+results, and then repeat it at the same time on one core (`harness/duets.py`). Each round has new
+processes, because the memory layout of a process can change its speed by several percent. Both
+builds need the same Python and the same interfaces. `--rounds 0` only compares the results.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ from harness.workload import HERE, Workload, make_parser, print_machine, progres
 
 
 class Build:
-    """A process of `kernels.worker`, which has the engine of its interpreter."""
+    """One build of engine under test: a `kernels.worker` process, started with the interpreter in
+    which that build is installed."""
 
     def __init__(self, python: str, pattern: str, work: Path, stack: ExitStack) -> None:
         command = [python, "-P", "-m", "kernels.worker", str(work), pattern]

@@ -31,7 +31,8 @@ PAIRS: dict[str, tuple[str, int, Callable[[int, str], Any]]] = {
     "any": ("any", 8000, lambda i, word: (word, {"id": i, "name": word})),
     "few": ("any", 20_000, lambda i, word: ((word[0], i % 3), i)),
 }
-"""Codec, number of pairs, and the function that makes a pair."""
+"""The kinds of key/value pairs in the workloads. Each has the name of its codec, the number of
+pairs, and a function that makes a pair from an index and a word."""
 
 
 @cache

@@ -193,7 +193,8 @@ def messages() -> Run:
 
 @workload("fsync_thread.tickets")
 def tickets() -> Run:
-    """Submit no files, whose syncs would hide the time of the kernel."""
+    """Time round trips to the fsync thread. No files are submitted, because real syncs would dwarf
+    the time of the compiled code."""
 
     def run(thread: FsyncThread) -> int:
         with closing(thread):

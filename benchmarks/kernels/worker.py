@@ -1,4 +1,5 @@
-"""The process of one build: it answers each line `check NAME` or `time NAME` with JSON."""
+"""Process that runs the workloads with one build of engine. It answers each line `check NAME` or
+`time NAME` on stdin with JSON."""
 
 from __future__ import annotations
 
@@ -19,7 +20,8 @@ from kernels import checker, inputs, shuffle, store, words  # noqa: F401 (they r
 from kernels.common import WORKLOADS, descriptor
 
 SECONDS = 0.1
-"""Duration of a measurement, in which the two sides of a duet alternate many times."""
+"""Duration of one measurement. It is long enough for two builds that share a core to alternate many
+times."""
 
 
 def check(name: str) -> int | None:

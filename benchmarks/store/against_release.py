@@ -1,18 +1,19 @@
-"""The store beside that of an earlier release: requests, and a large state.
+"""Benchmark of the store against an earlier release: the cost of requests, and the behaviour with
+many keys.
 
 `--release PYTHON` names the interpreter of an environment with release 0.3. Both stores are started
 by their own `engine kv up`, with default flags, and get the same load generator. Keys have 16 bytes
 and values 256. A ratio is the trimmed mean of the ratios within the rounds.
 
-* *requests*: the stores' CPU time for the puts and gets of `run.py store`, in duets
-  (`harness/duets.py`). This is not throughput: a longer wait for the disk does not show.
+* *requests*: the stores' CPU time for the puts and gets of `run.py store`, while both run on one
+  core (`harness/duets.py`). This is not throughput: a longer wait for the disk does not show.
 * *recovery*: the time from the start of a killed replica with a million keys until it answers with
-  the last write: just after a snapshot, and after further writes in each round, so that the rounds
-  are spread evenly between two snapshots. The stores restart in turns.
-* *writes*: puts of 256 clients to random keys of today's store, 2 million against 10,000, from the
-  end of one snapshot of a replica to the end of its next. Each store is stopped during the
-  turns of the other, so that its snapshots cost only its own time; a long election timeout keeps
-  its leader.
+  the last write. It is measured just after a snapshot, and then after further writes in each round,
+  so that the rounds are spread evenly between two snapshots. The stores restart in turns.
+* *writes*: the rate of puts of 256 clients to random keys, in this release only: 2 million keys
+  against 10,000. It is measured from the end of one snapshot of a replica to the end of its next.
+  Each store is paused while the other is measured, so that its snapshots cost only its own time. A
+  long election timeout keeps its leader during the pause.
 """
 
 from __future__ import annotations
@@ -115,8 +116,11 @@ def requests(options: Options, work: Path) -> Iterator[Target]:
 
 @contextmanager
 def restarts(folder: Path) -> Iterator[Callable[[], float]]:
-    """Return a function that writes a value, kills the only replica, and returns the time from its
-    start until the value is read. The supervisor is stopped, since it delays repeated restarts."""
+    """Provide a function that measures one restart: it writes a value, kills the only replica,
+    starts it again, and returns the seconds until the value can be read.
+
+    The store's supervisor is paused meanwhile, since it would delay repeated restarts.
+    """
     first = psutil.Process(statuses(folder)[0].pid)
     supervisor, command, started = first.parent(), first.cmdline(), []
     command[command.index("--parent") + 1] = str(os.getpid())

@@ -121,7 +121,8 @@ class EngineCluster(EngineStore):
 
 
 class ProbeSeries:
-    """Series of all phases, with a fixed number of outstanding requests of the probe."""
+    """One pass through all phases of the benchmark, during which the probing client keeps `lanes`
+    writes outstanding."""
 
     def __init__(self, group: EngineCluster, lanes: int, options: argparse.Namespace) -> None:
         self.group, self.lanes, self.options = group, lanes, options
@@ -240,7 +241,8 @@ class ProbeSeries:
     def _write_many_keys(
         self, clients: ClientProcess, writer: ClientProcess, count: int
     ) -> dict[str, Any]:
-        """Write many keys. Each event goes to the watch of its key and to those of prefixes."""
+        """Write many watched keys, and return the rate at which their events arrive. Each event
+        goes to the watch of its key and to the watches of its prefixes."""
         keys = min(WRITTEN_KEYS_MAX, count - count // 10 - min(100, count // 100))
         clients.call(do="reset")
         started_at = writer.call(do="write", count=keys, prefix="watched-", pace=5000)["began"]
@@ -297,7 +299,8 @@ class ManyWatchesWorkload(Workload):
 
 
 def summaries(phases: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
-    """Yield the figures of all rounds for each phase and series."""
+    """Yield one row for each phase and each number of outstanding writes, with the figures of all
+    rounds combined."""
     for phase, lanes in dict.fromkeys((row["phase"], row["lanes"]) for row in phases):
         rows = [row for row in phases if (row["phase"], row["lanes"]) == (phase, lanes)]
         names = rows[0].keys() - {"phase"}

@@ -1,4 +1,5 @@
-"""Stores that run on any installation of engine, and the CPU time of their processes."""
+"""Helpers that start a store with any installation of engine, such as an earlier release, and
+measure the CPU time of its processes."""
 
 from __future__ import annotations
 
@@ -13,7 +14,7 @@ import psutil
 
 
 def interpreters(release: str | None) -> list[str]:
-    """Return this interpreter, and then that of `--release` if it is given."""
+    """Return a list with this interpreter, followed by that of `--release` if it is given."""
     return [sys.executable, release] if release else [sys.executable]
 
 
@@ -30,8 +31,8 @@ def started_store(python: str, folder: Path, *flags: str, command: str = "kv") -
 
 
 def pids_of(folder: str) -> list[int]:
-    """Return the replicas and supervisors of a store: the processes with arguments in its
-    folder."""
+    """Return the pids of a store's replicas and supervisors, found as the processes whose arguments
+    name a path in its folder."""
     return [
         process.pid
         for process in psutil.process_iter(["cmdline"])

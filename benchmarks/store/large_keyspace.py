@@ -37,8 +37,8 @@ def measure(folder: Path, keys: int) -> dict[str, float]:
 
 
 def stall(cluster: EngineStore) -> float:
-    """Return the slowest write of a single client while the leader takes snapshots, three in
-    total."""
+    """Return the slowest write of a single client, in ms, while the leader takes three
+    snapshots."""
     replica = load_cluster(cluster.cluster)[cluster.leader - 1]
     script = (
         "import sys; from engine.kv.admin.backup import StoreAdminClient\n"
@@ -58,8 +58,9 @@ def stall(cluster: EngineStore) -> float:
 
 
 def recovery(cluster: EngineStore, follower: int) -> float:
-    """Return the time from the restart of a follower until it answers a local read. It starts as a
-    new interpreter, unlike the replicas of a temporary store."""
+    """Kill a follower, and return the seconds from its restart until it answers a local read. It is
+    restarted as a new interpreter, unlike the replicas of a temporary store, so that the time is
+    realistic."""
     seats = load_cluster(cluster.cluster)
     replica = seats[follower - 1]
     with StoreAdminClient(replica.admin, timeout=120) as admin:

@@ -28,11 +28,11 @@ from engine.storage.wal import WriteAheadLog
 
 BODY_BYTES = 300
 BATCHES = {1: 400, 16: 400, 64: 300, 256: 150}
-"""Entries of a batch -> batches of a run."""
+"""For each number of entries in a batch, the number of batches that one run appends."""
 GOALS = {1: 0.70, 16: 0.80, 64: 0.80, 256: 0.80}
 """Targets for the rate of the log, relative to the bare system calls."""
 RECOVERY_GOAL = 300.0
-"""Megabytes per second, from the page cache."""
+"""Target for the speed of recovery, in megabytes per second, when the log is in the page cache."""
 RECOVERY_BATCH = 64
 SEGMENT_BYTES = 64 << 20
 
@@ -97,7 +97,8 @@ class WalAppender:
 
 
 class RawFile:
-    """The same system calls without a log."""
+    """Baseline for the write-ahead log: makes the same `pwrite` and `fdatasync` calls on a plain
+    file."""
 
     def __init__(self, path: Path, size: int) -> None:
         self.fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
@@ -134,7 +135,8 @@ class LogWorkload(Workload):
         self.appends: dict[int, Times] = {size: ([], []) for size in BATCHES}
         """Batch size -> seconds per batch of the log, and of the bare calls, for each run."""
         self.busy: dict[int, Times] = {size: ([], []) for size in BATCHES}
-        """The same without the syncs."""
+        """Batch size -> seconds per batch of the log, and of the bare calls, for each run in which
+        the syncs are left out."""
         self.recovery: dict[str, list[float]] = {"warm": [], "cold": []}
 
     def generate(self) -> None:

@@ -165,7 +165,8 @@ class LeaseHolders(ClientGroup):
         return {"a_second": count / (monotonic() - begin)}
 
     def alive(self, first: int, last: int, seconds: float, pace: float) -> dict[str, Any]:
-        """Keep these leases alive for so many seconds (0: once)."""
+        """Renew the leases from index `first` up to `last` repeatedly for `seconds`, or once if
+        that is 0."""
         begin = monotonic()
 
         def requests_of_frame() -> Iterator[tuple[Any, ...]]:
@@ -203,7 +204,8 @@ class Watchers(ClientGroup):
         self.watches: list[tuple[int, Watch]] = []
 
     def watch(self, count: int, hot: int, prefixes: int, after: int, pace: float) -> dict[str, Any]:
-        """Register watches. The last `hot` are on one key, and some before them are on prefixes."""
+        """Register `count` watches: the last `hot` of them on a single key, `prefixes` before them
+        on prefixes, and each of the others on a key of its own."""
         single = count - hot - prefixes
         for number in range(count):
             start, end = b"watched-%08d" % number, None
@@ -231,7 +233,8 @@ class Watchers(ClientGroup):
         return {}
 
     def count(self, want: int, seconds: float) -> dict[str, Any]:
-        """Wait until this number of events has arrived."""
+        """Wait until `want` events have arrived, or `seconds` have passed. Return their number and
+        the time of the last."""
         deadline = monotonic() + seconds
         while self.event_count < want and monotonic() < deadline:
             self.receive_events(5)

@@ -124,7 +124,8 @@ def servers(options: Options, work: Path, *, replicated: bool) -> Iterator[list[
 
 
 def in_turns(pair: list[Server], rounds: int, measure: Callable[[Server], T]) -> list[list[T]]:
-    """Return the results of each server, which is empty at the start of a turn."""
+    """Measure the servers alternately for `rounds` rounds, and return each server's results. A
+    server is emptied before each measurement."""
     results: dict[int, list[T]] = {server.port: [] for server in pair}
     for turn in range(rounds):
         for server in rotated(pair, turn):
@@ -149,8 +150,11 @@ class Turn(NamedTuple):
 
 
 def run_commands(options: Options, work: Path, *commands: Sequence[str]) -> list[Turn]:
-    """Send each command on connections of its own. Return the figures of the last one for both
-    servers: medians, and the sum of TRYAGAIN."""
+    """Load the store and Redis with these commands, each on connections of its own.
+
+    Return one `Turn` for each server, with the figures of the last command: medians over the
+    rounds, but the total of the replies TRYAGAIN.
+    """
     program = build_c(work / "redis_load", PEERS / "redis_load.c")
 
     def measure(server: Server) -> Turn:

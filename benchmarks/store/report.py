@@ -23,16 +23,22 @@ STORE_RATES = {
     ("get", "etcd"): {64: 5, 1000: 15},
     ("get", "redis"): {256: 0.75, 1000: 0.75},
 }
-"""(load, peer) -> clients -> least operations per second, relative to the peer."""
+"""Targets for throughput: (load, peer) -> number of clients -> minimum ratio of engine's operations
+per second to the peer's."""
 OPERATIONS = {"put": "write", "get": "read"}
 
 Turns = Mapping[tuple[str, str, int], Sequence[Mapping[str, float]]]
-"""(store, protocol, clients) -> ops, p50_ms, p99_ms, cpu_us and mostly load_cores of each run."""
+"""The results of all runs, by (store, load, number of clients). Each has `ops`, `p50_ms`, `p99_ms`
+and `cpu_us`, and for most stores `load_cores`."""
 
 
 def over_rounds(name: str, values: Sequence[float]) -> float:
-    """Return the median of a figure, but the highest value of a percentile. That is an upper bound
-    of the percentile of all requests, while the median would hide a round with a stall."""
+    """Combine the values of a figure from all rounds: by their median, but for a percentile by
+    their maximum.
+
+    The maximum is an upper bound of the percentile over all requests, while the median would hide a
+    round with a stall.
+    """
     return max(values) if name in ("p50_ms", "p99_ms") else statistics.median(values)
 
 
@@ -60,7 +66,7 @@ def rows(turns: Turns, clients: Sequence[int]) -> Iterator[dict[str, Any]]:
 
 
 def store_targets(rows: Sequence[Mapping[str, Any]]) -> Iterator[Target]:
-    """Yield the targets of `rows`."""
+    """Yield a `Target` for each bound in `STORE_RATES`, with the ratio measured in `rows`."""
     ratios = {(row["protocol"], row["store"], row["clients"]): row.get("ours_over") for row in rows}
     for (load, peer), bounds in STORE_RATES.items():
         for clients, bound in bounds.items():

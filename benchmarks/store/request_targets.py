@@ -44,13 +44,15 @@ from store.throughput import StoreWorkload
 
 Options = argparse.Namespace
 TURNS = 3
-"""Turns of each blocking client in a round: short ones see the same speed of a shared machine."""
+"""Number of measurements of each blocking client in a round. Many short ones make it likelier that
+all clients see the same speed of a shared machine."""
 TTL_TASKS = 64, 1000
 
 
 @contextmanager
 def client_loop(python: str, store: str) -> Iterator[Callable[[str, float], list[float]]]:
-    """Start a client, and return the function that measures one turn of it."""
+    """Start a process with a blocking client. Provide a function that runs an operation in it for
+    some seconds, and returns the elapsed and the CPU seconds per request."""
     command, pipe = [python, str(PEERS / "client_loop.py"), store], subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as process:
 

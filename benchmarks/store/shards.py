@@ -74,7 +74,8 @@ def placement(options: Options, work: Path) -> Iterator[Target]:
 CLIENTS = 64
 LOAD_SECONDS = 2.0
 LOAD_KEYS = [f"key-{n:012}" for n in range(10_000)]
-"""The keys of `key_generator`."""
+"""The keys that the load generator of `key_generator` uses, for loads that write them through the
+client library."""
 
 
 @contextmanager
@@ -116,7 +117,8 @@ async def load(
     rate: float = 0.0,
     ttl: float | None = None,
 ) -> Latencies:
-    """Let clients send puts one after the other; `rate` limits all of them together."""
+    """Run `clients` tasks that each send one put after the other, until `until` completes, and
+    return the latencies. `rate` limits the puts per second of all tasks together."""
     latencies: Latencies = []
     end = asyncio.ensure_future(until)
 
@@ -149,7 +151,8 @@ def measure_async_rate(
     seconds: float = LOAD_SECONDS,
     ttl: float | None = None,
 ) -> float:
-    """Return the puts per second of the tasks of one `AsyncStore`, once they have sessions."""
+    """Return the puts per second that `clients` tasks reach on one `AsyncStore`, after a warm-up in
+    which their sessions are created."""
 
     async def measure() -> float:
         async with AsyncStore(folder) as store:
@@ -167,7 +170,8 @@ GROUPS_CLIENTS = 4000
 GROUPS_GOALS = {4: 0.8, 100: 0.5}
 """Lowest rate of two groups relative to one, by the number of connections to each leader."""
 WARM_UP_TURNS = 8
-"""New replicas write their first log segments in the background."""
+"""Length of the warm-up, as a multiple of `--seconds`. It is long because new replicas prepare
+their first log segments in the background."""
 
 
 def groups(options: Options, work: Path) -> Iterator[Target]:
@@ -205,7 +209,8 @@ MOVED_VALUE_BYTES = 1000
 MOVE_SHARDS = 8
 MOVED_SHARD = 0
 IDLE_SECONDS, IDLE_CORES = 0.5, 0.15
-"""A store is idle if it writes no snapshot and uses less than this share of a core that long."""
+"""A store counts as idle if for `IDLE_SECONDS` it writes no snapshot and uses less than
+`IDLE_CORES` of a core."""
 
 
 def keys_of(shard: int, number: int) -> list[str]:
@@ -217,7 +222,8 @@ def keys_of(shard: int, number: int) -> list[str]:
 
 
 def wait_until_idle(folder: str) -> float:
-    """Return the CPU time that the processes of a store have used when they become idle."""
+    """Wait until a store is idle, and return the CPU seconds that its processes had used by
+    then."""
     pids = pids_of(folder)
     while True:
         before, is_writing = thread_seconds(pids), any(Path(folder).rglob("snapshot-*.taking"))
@@ -262,7 +268,8 @@ def move(options: Options, work: Path) -> Iterator[Target]:
 
 
 async def latencies_during_move(folder: str, keys: Sequence[str], rate: float) -> list[float]:
-    """Return the latencies of the shards that stay, in seconds."""
+    """Move a shard while the store is under load, and return the latencies, in seconds, of the
+    requests to the other shards."""
     async with AsyncStore(folder) as store:
         await load(store, keys, asyncio.sleep(LOAD_SECONDS), rate=rate)
         during = await load(store, keys, asyncio.to_thread(move_to_other_group, folder), rate=rate)

@@ -61,8 +61,8 @@ FAILURES = (
     psutil.Error,
     subprocess.SubprocessError,
 )
-"""Exceptions of a peer that does not work: it reports an error, is missing, or prints invalid JSON.
-"""
+"""Exceptions that mean that a peer does not work: it reports an error, is missing, or prints
+invalid JSON."""
 
 
 class StoreWorkload(Workload):

@@ -1,4 +1,4 @@
-"""engine's store, as a black box."""
+"""Cluster file for `engine chaos --server` that tests engine's own store as a black box."""
 
 import shutil
 import subprocess

@@ -1,4 +1,5 @@
-"""A Redis that syncs every write, and a Sentinel, on each node."""
+"""Cluster file for `engine chaos --server`: each node runs a Redis that syncs every write, and a
+Sentinel."""
 
 from pathlib import Path
 

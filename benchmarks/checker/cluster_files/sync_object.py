@@ -1,4 +1,5 @@
-"""PySyncObj with a journal, behind a small server; reads go through its log too."""
+"""Cluster file for `engine chaos --server`: each node runs PySyncObj with a journal, behind a small
+TCP server. Reads go through its log too."""
 
 import json
 import socket
@@ -49,7 +50,8 @@ def serve(folder, host, port, peer_port, *peers):
         allow_reuse_address = True
 
         def handle_error(self, *_):
-            """Leave it to the client, which sees a closed connection."""
+            """Print nothing about a failed request; the client sees that its connection was
+            closed."""
 
     values = Values()
     files = {"journalFile": f"{folder}/journal", "fullDumpFile": f"{folder}/dump"}

@@ -1,4 +1,5 @@
-"""DuckDB: lines as a one-column table, words by a regular expression, one GROUP BY."""
+"""Word count in DuckDB: reads the lines as a one-column table, finds words with a regular
+expression, and counts them with one GROUP BY."""
 
 import sys
 

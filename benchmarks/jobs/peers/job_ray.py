@@ -21,7 +21,8 @@ SIOCSIFFLAGS, IFF_UP = 0x8914, 1
 
 
 def stay_on_loopback(home: str) -> None:
-    """Start the loopback interface, and turn off all that makes Ray look for other computers."""
+    """Bring up the loopback interface, and turn off every feature that makes Ray look for other
+    computers."""
     if [name for _, name in socket.if_nameindex()] != ["lo"]:
         sys.exit("Start this program with `unshare --map-root-user --net`.")
     with socket.socket() as any_socket:

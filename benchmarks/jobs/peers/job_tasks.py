@@ -44,7 +44,8 @@ def map_and_combine(job: str, documents: Iterable[Document]) -> Iterator[tuple[s
 def map_task(
     job: str, paths: Iterable[str], partitions: int, hash_key: Callable[[str], int]
 ) -> list[Groups]:
-    """Return the groups of each partition."""
+    """Map and combine the files, and return for each partition a dict of its keys and their
+    values."""
     pieces: list[Groups] = [{} for _ in range(partitions)]
     for key, values in map_and_combine(job, read_documents(paths)):
         pieces[hash_key(key) % partitions][key] = values

@@ -1,4 +1,8 @@
-"""library_calls.py FORMAT FOLDER: a library's own calls for all files, in one process."""
+"""Extracts the text of all files in a folder by calling the extraction library directly, in one
+process.
+
+usage: library_calls.py FORMAT FOLDER
+"""
 
 import sys
 from pathlib import Path

@@ -1,4 +1,5 @@
-"""PySpark's DataFrame API on local[N]: words by a regular expression, one groupBy."""
+"""Word count with PySpark's DataFrame API on local[N]: finds words with a regular expression, and
+counts them with one groupBy."""
 
 import os
 import sys

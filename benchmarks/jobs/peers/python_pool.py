@@ -1,4 +1,5 @@
-"""multiprocessing.Pool over byte ranges that end at line ends, merged in the parent."""
+"""Word count with `multiprocessing.Pool`: the workers count ranges of whole lines, and the parent
+merges their counts."""
 
 import os
 import re

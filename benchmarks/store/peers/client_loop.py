@@ -1,7 +1,9 @@
-"""Measures a blocking client: `client_loop.py STORE`, a folder of `engine kv up` or a redis:// URL.
+"""Measures a blocking client: `client_loop.py STORE`, where STORE is a folder of `engine kv up` or
+a redis:// URL.
 
-For each line `OPERATION SECONDS` it sends requests one after the other, and prints the seconds and
-the CPU seconds of one, those of all its threads. It also runs with earlier releases of engine.
+For each line `OPERATION SECONDS` on stdin it sends requests one after the other for that long. It
+then prints the elapsed seconds and the CPU seconds (of all its threads) per request. It also runs
+with earlier releases of engine.
 """
 
 import json

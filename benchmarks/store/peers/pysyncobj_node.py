@@ -50,7 +50,8 @@ class Replica(SyncObj):  # type: ignore[misc, unused-ignore]
 
 
 class Load:
-    """Closed loop of `clients` calls. `measure` returns at its end."""
+    """Load generator that keeps `clients` calls outstanding on a replica: each answer starts the
+    next call. `measure` runs it."""
 
     def __init__(self, replica: Replica, protocol: str, clients: int, size: int) -> None:
         self.replica, self.protocol, self.clients = replica, protocol, clients
@@ -62,8 +63,8 @@ class Load:
         self.failed = ""
         self.over = threading.Event()
         self.lock = threading.RLock()
-        """Start the first calls. The thread that ticks may already answer some of them meanwhile.
-        """
+        """Protects the counters, because PySyncObj's thread may already answer calls while
+        `measure` is starting the first ones."""
 
     def measure(self, seconds: float) -> dict[str, Any]:
         begin = time.monotonic()

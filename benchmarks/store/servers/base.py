@@ -77,7 +77,8 @@ class Store(ABC):
 
     @classmethod
     def unmet_requirements(cls) -> str:
-        """Return why it cannot run and which packages to install, or ""."""
+        """Return why this store cannot run here and which packages to install, or "" if it can
+        run."""
         return cls.needs.missing()
 
     def __init__(self, folder: Path, load: Path) -> None:
@@ -102,7 +103,7 @@ class Store(ABC):
     @classmethod
     @abstractmethod
     def build(cls, work: Path) -> Path:
-        """Build its load generator in `work` and return the path."""
+        """Build the load generator for this store in `work`, and return its path."""
 
     @abstractmethod
     def start(self) -> None:
@@ -126,7 +127,7 @@ class Store(ABC):
         """Address of the leader, for the load generator."""
 
     def run(self, protocol: str, clients: int, seconds: float) -> dict[str, Any]:
-        """Run the load. Returns its output, or {"failed": reason}."""
+        """Run the load generator, and return its figures or {"failed": reason}."""
         sizes = [str(min(clients, SOCKETS_MAX)), str(clients), str(seconds), str(VALUE_BYTES)]
         command = [str(self.load), protocol, self.leader_address, *sizes]
         limit = seconds + WAIT_SECONDS
@@ -173,7 +174,7 @@ class Servers(Store):
     fails_over: ClassVar[bool] = False
     """True if its load generator supports `failover`."""
     scheme: ClassVar[str] = ""
-    """Beginning of a server's address."""
+    """The prefix of this store's addresses, such as "http://"."""
 
     def __init__(self, folder: Path, load: Path) -> None:
         folder.mkdir()

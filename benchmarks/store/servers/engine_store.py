@@ -1,4 +1,5 @@
-"""The store of this project, and the load of `engine bench kv` for it and for Redis."""
+"""engine's store as a competitor of the benchmark, and the load generator of `engine bench kv`,
+which is used for it and for Redis."""
 
 from __future__ import annotations
 
@@ -20,12 +21,14 @@ LOADS = {"put": MIXES["W"], "get": MIXES["C"], "mix": Mix("10 % writes", 0.9)}
 
 
 def key_generator(target: Target, keys: int = KEYS) -> LoadGenerator:
-    """Return a load generator with the keys of the peers' generators, which have 16 bytes."""
+    """Return a load generator whose keys are the same 16-byte keys that the peers' load generators
+    use."""
     return LoadGenerator(target, keys, "key-")
 
 
 def run_load(generator: LoadGenerator, name: str, clients: int, seconds: float) -> dict[str, Any]:
-    """Run a load, and return the figures that the generators of the peers print."""
+    """Run a load, and return its figures under the same names that the peers' load generators
+    print."""
     turn = generator.measure(Load(LOADS[name], clients, connections=SOCKETS_MAX), seconds)
     return {
         "ops": turn.per_second,

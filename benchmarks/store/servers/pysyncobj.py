@@ -15,7 +15,7 @@ from engine.bench.stopwatch import last_lines
 from store.servers.base import PEERS, VALUE_BYTES, Servers
 
 ANSWER_SECONDS = 90.0
-"""Longer than any run takes."""
+"""Timeout for an answer from a PySyncObj process; longer than any run takes."""
 
 
 class PySyncObj(Servers):

@@ -1,4 +1,5 @@
-"""Three hosts that each have a Redis and a Sentinel, with the faults of `TemporaryStore`."""
+"""Three simulated hosts that each run a Redis and a Sentinel. They can be killed and paused with
+the same methods as the replicas of a `TemporaryStore`."""
 
 from __future__ import annotations
 
@@ -13,7 +14,8 @@ from store.servers.base import WAIT_SECONDS, free_ports
 
 HOSTS = (1, 2, 3)
 DOWN_AFTER_MS = 1000
-"""Silence after which a Sentinel gives up the primary; its default is 30 s."""
+"""Time without an answer after which a Sentinel considers the primary down; Redis' default is 30
+s."""
 
 
 def ask(port: int, *words: str) -> str:
@@ -22,7 +24,7 @@ def ask(port: int, *words: str) -> str:
 
 
 class SentinelHosts(Closeable):
-    """The hosts, which `heal` starts."""
+    """Three hosts that each run a Redis and a Sentinel. Call `heal` to start them."""
 
     def __init__(self, folder: Path) -> None:
         ports = free_ports(2 * len(HOSTS))
