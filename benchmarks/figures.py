@@ -1,5 +1,4 @@
-"""Draws the manual's chart of benchmark results, from the saved results of word count and the
-store.
+"""Draws the manual's chart from the saved benchmark results of word count and the store.
 
     python benchmarks/figures.py [--folder benchmarks/out] [--publish docs/images/figures.svg]
 

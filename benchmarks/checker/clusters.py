@@ -1,8 +1,8 @@
-"""Benchmark of how often `engine chaos --server`, with its default flags, gives the right verdict
-on correct and on faulty clusters.
+"""Benchmark of how often `engine chaos --server` rightly judges correct and faulty clusters.
 
 The systems are etcd as the manual describes it, the files in `cluster_files`, and the small Raft of
-the tests with each of its planted mistakes. Every run has a new seed. Run it as an ordinary user.
+the tests with each of its planted mistakes. Every run has the default flags and a new seed. Run it
+as an ordinary user.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""Benchmark of the time that `engine crash` takes, measured as whole commands in alternating
-rounds.
+"""Benchmark of the time that `engine crash` takes, as whole commands in alternating rounds.
 
 * For a Python script that saves one file: the time until the verdict, relative to the time of the
   script alone.

@@ -1,5 +1,4 @@
-"""Benchmark of how reliably `engine bench` detects a known slowdown, with hyperfine's ratios for
-comparison.
+"""Benchmark of how reliably `engine bench` detects a known slowdown, compared with hyperfine.
 
 A job and a command of one CPU second are each compared with several slowed-down versions of
 themselves, with default flags. The part `idle` runs one comparison at a time. The part `loaded`

@@ -1,5 +1,4 @@
-"""Benchmark of word count on inputs in realistic forms: many files, compressed files, archives,
-fields of records, and other alphabets.
+"""Benchmark of word count on realistic inputs: many files, archives, records, other alphabets.
 
 Each row is measured in rounds of its own, together with its peers and with a baseline called *P*:
 engine's word count of the same text in a few plain files (for other alphabets, of as many bytes).

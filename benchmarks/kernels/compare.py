@@ -1,10 +1,10 @@
-"""Benchmark of the CPU time of every compiled kernel, alone or against another build, such as one
-with other compiler flags.
+"""Benchmark of the CPU time of every compiled kernel, alone or against another build of engine.
 
-A round starts one process for each build. The processes run each workload once to compare their
-results, and then repeat it at the same time on one core (`harness/duets.py`). Each round has new
-processes, because the memory layout of a process can change its speed by several percent. Both
-builds need the same Python and the same interfaces. `--rounds 0` only compares the results.
+The other build may have other compiler flags, for example, but needs the same Python and the same
+interfaces. A round starts one process for each build. The processes run each workload once to
+compare their results, and then repeat it at the same time on one core (`harness/duets.py`). Each
+round has new processes, because the memory layout of a process can change its speed by several
+percent. `--rounds 0` only compares the results.
 """
 
 from __future__ import annotations

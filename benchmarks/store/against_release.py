@@ -1,5 +1,4 @@
-"""Benchmark of the store against an earlier release: the cost of requests, and the behaviour with
-many keys.
+"""Benchmark of the store against an earlier release: requests, and behaviour with many keys.
 
 `--release PYTHON` names the interpreter of an environment with release 0.3. Both stores are started
 by their own `engine kv up`, with default flags, and get the same load generator. Keys have 16 bytes

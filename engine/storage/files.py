@@ -1,8 +1,8 @@
 """Durable file operations, and locks on directories.
 
 A rename is atomic, but it is durable only after an fsync of the directory, and the file's content
-only after an fsync of the file. `write_atomically` does all three steps. Only the functions in this
-module may call fsync, so that "durable" means the same everywhere in the engine.
+only after an fsync of the file. `write_atomically` does all three steps. Only this module and the
+compiled fsync thread may call fsync, so that "durable" means the same everywhere in the engine.
 """
 
 from __future__ import annotations
