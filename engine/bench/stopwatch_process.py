@@ -84,6 +84,22 @@ def kill_children(group: int) -> int:
     return len(children)
 
 
+def resources_used(io_before: dict[str, int]) -> dict[str, float | None]:
+    """Return the CPU time, peak memory and I/O of the children that have ended, by their names in
+    `stopwatch.Measurement`. `io_before` has the counters of /proc/self/io before their start."""
+    io = {name: count - io_before[name] for name, count in own_figures("io").items()}
+    used = resource.getrusage(resource.RUSAGE_CHILDREN)
+    unit = 1 if sys.platform == "darwin" else 1024  # unit of ru_maxrss
+    return {
+        "user": used.ru_utime,
+        "system": used.ru_stime,
+        "largest": used.ru_maxrss * unit,
+        "read": io.get("rchar"),
+        "written": io.get("wchar"),
+        "inherited": own_figures("status").get("VmHWM", 0) * 1024,
+    }
+
+
 def main(timeout: str, core: str, stdout: str, stderr: str, *command: str) -> None:
     """Run the command and print its cost as JSON. A `timeout` of 0 means no limit. `core` pins the
     command to one core, unless it is empty."""
@@ -135,22 +151,14 @@ def main(timeout: str, core: str, stdout: str, stderr: str, *command: str) -> No
     signal.setitimer(signal.ITIMER_REAL, 0)
     if sys.platform != "linux":  # the orphans were not adopted
         kill_children(pid)
-    io = {name: count - io_before[name] for name, count in own_figures("io").items()}
-    used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    unit = 1 if sys.platform == "darwin" else 1024  # unit of ru_maxrss
     cost = {
+        **resources_used(io_before),
         "wall": wall,
-        "user": used.ru_utime,
-        "system": used.ru_stime,
-        "largest": used.ru_maxrss * unit,
         "code": os.waitstatus_to_exitcode(status),
         "timed_out": timed_out,
         "left_behind": killed,
         "started_at": begin,
         "executed_at": executed_at,
-        "read": io.get("rchar"),
-        "written": io.get("wchar"),
-        "inherited": own_figures("status").get("VmHWM", 0) * 1024,
         "lingered": lingered,
     }
     with suppress(BrokenPipeError):  # the parent was killed
