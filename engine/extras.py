@@ -28,8 +28,8 @@ PACKAGES = {
 }
 """The requirements of each extra in pyproject.toml that users may need.
 
-Error messages advise installing these packages directly and not `engine[EXTRA]`, since a package
-index may have another project with the name engine.
+Error messages advise installing these packages directly and not the extra, since a package index
+may have another project with the name engine.
 """
 
 
