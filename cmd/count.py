@@ -59,7 +59,7 @@ def main(argv: list[str]) -> int:
 
 
 def count_arguments(parser: Declarations) -> None:
-    """Add the flags of the command."""
+    """Declare the arguments and flags of `engine count`."""
     help_text = "files, folders, archives, globs such as 'logs/**/*.gz', URLs, or - for stdin"
     parser.positionals("inputs", "INPUT", help_text)
     help_text = "write the table to a .csv, .tsv, .jsonl or .parquet file or URL; - is stdout"

@@ -68,7 +68,8 @@ def help_arguments(words: list[str]) -> list[str]:
 
 
 def _perhaps(word: str, known: Iterable[str]) -> str:
-    """Return the end of a message that suggests a known word for a mistyped one, or ""."""
+    """Return "; perhaps you mean X", where X is the known word closest to a mistyped one. Return ""
+    if no known word is close."""
     from difflib import get_close_matches
 
     close = get_close_matches(word, list(known), n=1, cutoff=0.75 if word[:2] == "--" else 0.6)

@@ -24,7 +24,8 @@ SUGGESTIONS_MAX = 3
 
 
 def advice(tree: CommandTree, group: Command, word: str) -> str:
-    """Return the end of the message about a word that is not a verb of its group."""
+    """Return advice for an error message about `word`, which is not a verb of the command group.
+    The advice lists the group's verbs or suggests similar commands."""
     verbs = tree.describe(group)
     assert not isinstance(verbs, ArgumentParser)
     if word.startswith("-"):

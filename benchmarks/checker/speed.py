@@ -188,7 +188,7 @@ def cases(path: Path, long: int, quick: bool) -> Iterator[Case]:
 
 
 def is_decided(competitor: str, case: Case, verdict: bool | None) -> bool:
-    """Return whether there is a verdict. Exit if it is wrong."""
+    """Return whether a checker reached a verdict on a history. Exit if the verdict is wrong."""
     if verdict not in (None, case.linearizable):
         history, operations, clients, _ = case.label
         sizes = f"{operations:,} operations of {clients} clients"

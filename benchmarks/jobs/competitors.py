@@ -98,7 +98,8 @@ def program_command(program: list[str], workers: int, inputs: Inputs) -> Command
 
 
 def peer(peer_program: Peer, workers: int, inputs: Inputs, build: Build) -> Competitor | str:
-    """Return the competitor, or the reason why it is missing."""
+    """Return a `Competitor` that runs another tool's program, or a sentence that says why the
+    program cannot run here."""
     program = command_prefix(peer_program, build)
     if isinstance(program, str):
         return program
@@ -113,7 +114,8 @@ def peer(peer_program: Peer, workers: int, inputs: Inputs, build: Build) -> Comp
 
 
 def command_prefix(peer_program: Peer, build: Build) -> list[str] | str:
-    """Return the beginning of the command, or a sentence about a missing requirement."""
+    """Return the command that starts another tool's program, without arguments. If something that
+    it needs is not installed, return a sentence that says so."""
     if peer_program.program and not shutil.which(peer_program.program, path=build.path):
         package = INSTALLATIONS.get(peer_program.program, peer_program.program)
         return f"`{peer_program.program}` not found; install {package}"

@@ -53,7 +53,8 @@ def fingerprint(paths: Iterable[Path]) -> int:
 
 
 def check_answer(expected: Path, folder: Path) -> str:
-    """Return "equal", or how the output of engine or of a peer differs."""
+    """Compare a competitor's output in `folder` with the expected file. Return "equal", or a
+    description of the difference."""
     answer = folder / "answer"
     parts = [answer] if answer.is_file() else competitors.output_parts(folder)
     is_equal = fingerprint(parts) == expected_fingerprint(expected)
@@ -79,7 +80,8 @@ def with_seconds(name: str, wall: float | None) -> str:
 
 
 class Corpora(TableWorkload):
-    """Benchmark with one table for each row of ROWS. A row generates its inputs when it begins."""
+    """Benchmark that prints a table of timings for each workload in `ROWS`. Each workload generates
+    its input files when it starts."""
 
     def __init__(self, options: argparse.Namespace, work: Path) -> None:
         super().__init__(options, work)

@@ -62,7 +62,7 @@ def written_once(corpus: Corpus, name: str, write: Callable[[Path], object]) -> 
 
 
 def filled_once(folder: Path, write: Callable[[Path], object]) -> Path:
-    """Return `folder`. Unless it exists, `write` fills it first."""
+    """Return `folder`, after creating it with the function `write` if it does not exist yet."""
     if not folder.exists():
         progress(f"writing {folder.name}")
         partial = folder.with_name(f"{folder.name}.partial")

@@ -1,5 +1,7 @@
-"""Benchmark of everyday jobs: sums beside DuckDB, a filter beside `multiprocessing`, and a word
-count on a standalone Spark cluster beside Spark's own DataFrame functions.
+"""Benchmark of everyday jobs against DuckDB, `multiprocessing` and Spark.
+
+Sums are compared with DuckDB, a filter with `multiprocessing`, and a word count on a standalone
+Spark cluster with Spark's own DataFrame functions.
 
 `words` and `bigrams` find runs of any letters with `find_words`, and `regex` those of ASCII with a
 regular expression.
@@ -153,7 +155,7 @@ def standalone_cluster(workers: int, folder: Path) -> Iterator[str]:
 
 
 class Everyday(TableWorkload):
-    """Benchmark with one table for each job."""
+    """Benchmark of everyday jobs. It prints a table of timings for each job."""
 
     def execute(self) -> None:
         for job in self.options.jobs:

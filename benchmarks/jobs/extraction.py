@@ -146,7 +146,7 @@ Each size keeps the extraction library busy for a few seconds."""
 
 
 class Extraction(Corpora):
-    """Benchmark with one table for each row of ROWS."""
+    """Benchmark that prints a table of timings for each workload in `ROWS`."""
 
     def execute(self) -> None:
         for name in self.options.only:

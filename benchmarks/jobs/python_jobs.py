@@ -78,7 +78,7 @@ def write_expected(job: str, paths: Sequence[Path], expected: Path) -> int:
 
 
 class PythonJobs(TableWorkload):
-    """Benchmark with one table for each job."""
+    """Benchmark of jobs written in Python. It prints a table of timings for each job."""
 
     def execute(self) -> None:
         for job in self.options.jobs:

@@ -75,7 +75,8 @@ def has_articles(folder: Path) -> str:
 
 
 class Scaling(Corpora):
-    """Benchmark with one table for each row of ROWS, and a summary of their busiest threads."""
+    """Benchmark that prints a table of timings for each workload in `ROWS`, and then a summary of
+    the busiest threads."""
 
     def __init__(self, options: argparse.Namespace, work: Path) -> None:
         super().__init__(options, work)

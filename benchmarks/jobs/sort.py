@@ -84,7 +84,8 @@ class Verifier:
         """CRC-32 of the sorted input, once an output has been verified."""
 
     def check(self, paths: Sequence[Path]) -> str:
-        """Return "equal", or how the output differs from the sorted input."""
+        """Check that the files contain the input's lines in sorted order. Return "equal", or a
+        description of the difference."""
         if (size := sum(path.stat().st_size for path in paths)) != self.size:
             return f"differs: {size} bytes instead of {self.size}"
         crc = 0

@@ -1,5 +1,6 @@
-"""Benchmark of tables in batches beside two pyarrow scripts: CSV to Parquet (`convert`), and a
-filter from Parquet to Parquet that keeps half of the rows (`filter`).
+"""Benchmark of jobs that process tables in batches, against pyarrow scripts.
+
+`convert` turns CSV into Parquet. `filter` reads Parquet and writes half of the rows as Parquet.
 
 The input is like `lineitem` of TPC-H. Each competitor is a whole command, and the schema, the
 values and the order of each output are compared with those of the generator. Only engine syncs its
@@ -55,7 +56,8 @@ def expected_tables(job: str, size: int, rows: int) -> Iterator[Any]:
 
 
 def compare(job: str, size: int, rows: int, folder: Path) -> str:
-    """Return "equal", or how the output in a folder differs."""
+    """Compare the Parquet output in `folder` with the rows that `job` should produce. Return
+    "equal", or a description of the difference."""
     from pyarrow import parquet
 
     paths = sorted(folder.glob("answer/*.parquet"), key=lambda path: (len(path.name), path))
@@ -72,7 +74,7 @@ def compare(job: str, size: int, rows: int, folder: Path) -> str:
 
 
 class Tables(TableWorkload):
-    """Benchmark with one table for each job."""
+    """Benchmark of jobs on CSV and Parquet files. It prints a table of timings for each job."""
 
     def execute(self) -> None:
         for job in self.options.jobs:

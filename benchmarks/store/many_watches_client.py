@@ -52,7 +52,7 @@ from engine.sansio import LinkChanged, Received
 from engine.wire.reconnecting_dialer import ReconnectingDialer
 
 FRAME = 50
-"""Requests per frame."""
+"""Number of requests that the client sends together in one frame."""
 WINDOW = 4
 """Maximum number of frames in flight."""
 STATUS_INTERVAL = 1.0

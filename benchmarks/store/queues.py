@@ -62,7 +62,7 @@ class Server(NamedTuple):
     port: int
     pids: list[int]
     wait: str = ""
-    """Command that follows each write."""
+    """The encoded WAIT command that is sent after each write, or "" if the server needs none."""
 
     def call(self, *commands: Sequence[str]) -> list[str]:
         """Send a pipeline of commands whose replies are a line or a string, and return these."""

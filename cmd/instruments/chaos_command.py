@@ -136,7 +136,8 @@ def _run_program(
 
 
 def _verdict(program: ProgramRun, kinds: list[str], check_code: int | None) -> tuple[str, str]:
-    """Return the verdict, and a sentence about it."""
+    """Judge a run of the user's program under faults. Return the verdict, such as "ok" or "failed",
+    and a sentence that explains it."""
     from engine.testing.chaos.client_faults.events import NO_FAULT, count_errors
     from engine.testing.kill_tests.program_run import CLIENT_KINDS, KILL_KINDS
 

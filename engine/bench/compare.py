@@ -71,7 +71,8 @@ class Change(Record):
     """Relative change from `before` to `after`, such as 0.1 for +10 %; None if `before` is 0."""
     noise: float | None
     verdict: str
-    """`better`, `worse`, `same`, or `unknown` if a loss beyond the threshold is possible."""
+    """One of `better`, `worse`, `same` and `unknown`. It is `unknown` if the measurements cannot
+    rule out a loss beyond the threshold."""
     loss_max: float | None = None
     """Largest loss that the noise could hide."""
     judged: bool = True

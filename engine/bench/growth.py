@@ -14,7 +14,8 @@ from engine.record import Record
 from engine.web.plots import Plot, Series
 
 EXPONENT = 1.25
-"""Growth up to this power counts as linear, which leaves room for a sort and for caches."""
+"""A cost that grows no faster than `size ** EXPONENT` counts as linear. The margin above 1 allows
+for sorting and for cache effects."""
 GROWTH_MIN = 1.25
 """Factor by which a figure must grow, from the middle value of the parameter to the last, before it
 can be called faster than linear."""

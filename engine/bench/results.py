@@ -25,8 +25,8 @@ class Metric(Record):
     """Whether a higher or a lower value is an improvement. With "", `bench compare` ignores the
     metric, because it is derived from another one or is too noisy to judge."""
     overall: float | None = None
-    """The figure of all rounds together, such as a percentile of all requests, if the median of the
-    rounds would misrepresent it."""
+    """The metric computed over all rounds together, such as a percentile of all requests. It is set
+    only where the median of the rounds would be misleading."""
     too_few: bool = False
     """True if the figure is based on too few requests to be reliable. Tables then leave it out, and
     only the JSON has it."""
@@ -66,7 +66,7 @@ class Case(Record):
     note: str = ""
     """A few words at the end of the row, such as what limited this case."""
     details: dict[str, Any] | None = None
-    """Further values, only for JSON."""
+    """Extra fields of this case that appear only in the JSON output."""
 
     def metric(self, key: str) -> Metric | None:
         return next((metric for metric in self.metrics if metric.key == key), None)
@@ -92,7 +92,7 @@ class Report(Record):
     tables: tuple[Table, ...] = ()
     """Further tables, such as a profile."""
     details: dict[str, Any] | None = None
-    """Further values, only for JSON."""
+    """Extra top-level fields that appear only in the JSON output."""
 
 
 class Table(Record):

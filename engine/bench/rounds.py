@@ -45,7 +45,7 @@ class RunOutput(Record):
     digests: dict[str, str]
     """SHA-256 of each output that must be equal in all runs, by its name."""
     has_result: bool
-    """Whether there is an output that is not empty, or a counter."""
+    """Whether the run produced anything to compare: a non-empty output file or a counter."""
     summary: dict[str, Any]
     """The JSON object that a job has printed."""
     tasks: Sequence[TaskTime] = ()
@@ -267,7 +267,8 @@ def digest_of(path: Path) -> str:
 
 
 def find_difference(runs: Sequence[Run]) -> str:
-    """Return a clause that names two runs whose outputs or counters differ, or ""."""
+    """Compare each run's output files and counters with those of the first run. Return the first
+    difference, such as "the counters differ between the A and the B", or "" if there is none."""
     first, *others = runs
     expected = first.output
     for run in others:

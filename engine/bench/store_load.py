@@ -53,7 +53,7 @@ class LoadGenerator(Closeable):
         self.prefix = prefix or f"engine-bench-{os.urandom(6).hex()}/"
         self._value = b""
         self._written = 0
-        """Number of keys, from the first one, that may exist."""
+        """Number of keys that may have been written, and that must be removed at the end."""
         self._signals: list[int] = []
         self._handlers: dict[int, Any] = {}
         raise_descriptor_limit()

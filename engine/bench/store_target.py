@@ -12,7 +12,7 @@ from engine.kernels.load import Clients, Selector
 from engine.sansio import SECOND, Nanos
 
 WAIT_MAX: Nanos = SECOND // 20
-"""Longest wait, which bounds the delay of timeouts and signals."""
+"""Longest time for one wait on the sockets, so that timeouts and signals are noticed soon."""
 
 
 class Target(Closeable, ABC):

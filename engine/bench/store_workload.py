@@ -83,7 +83,8 @@ class Turn(Record):
     late_ms: float
     """Mean lateness of the load generator in sending an operation: the mean of `delays`, in ms."""
     unsent: int
-    """Number of planned operations that were given up."""
+    """Number of planned operations that the load generator never sent, because it had fallen too
+    far behind the requested rate."""
     retried: int
     """Number of requests that the client library had to send again."""
     slot_seconds: float
@@ -113,7 +114,8 @@ class Turn(Record):
 
     @property
     def stall_ms(self) -> float:
-        """Return the longest time, in whole slots, in which operations waited and none finished."""
+        """Return the longest stall in milliseconds: a stretch in which operations were waiting and
+        none finished. It is measured in the time slots of `timeline`."""
         stall = silence = 0.0
         for count, longest in self.timeline:
             stall = max(stall, min(silence, longest))

@@ -16,7 +16,7 @@ MEMBERS_MAX = 4096
 MEMBER_BYTES_MAX = 32 << 20
 TOTAL_BYTES_MAX = 256 << 20
 DAMAGED = (OSError, EOFError, RuntimeError)
-"""Built-in exceptions of the modules that unpack archives."""
+"""Built-in exceptions that the standard library raises when it unpacks a damaged archive."""
 
 
 class UnsafeArchive(Exception):

@@ -60,7 +60,7 @@ class Catalogue(NamedTuple):
     editions: dict[str, Edition]
 
     def of_set(self, name: str) -> dict[str, Text]:
-        """Return the texts of a set by file name."""
+        """Return the texts that belong to the set `name`, keyed by file name."""
         return {text.name: text for text in self.texts if text.set == name}
 
     def exact_editions(self) -> list[Edition]:

@@ -1,6 +1,6 @@
 """Download single files over HTTP, with short timeouts and a size limit.
 
-`urllib` honours the proxy variables, and OpenSSL `SSL_CERT_FILE` and `SSL_CERT_DIR`.
+The usual environment variables apply: those for proxies, `SSL_CERT_FILE` and `SSL_CERT_DIR`.
 """
 
 from __future__ import annotations

@@ -25,7 +25,8 @@ class BadEbook(Exception):
 
 
 def plausibility_error(text: Text, data: bytes) -> str:
-    """Return why `data` cannot be this book in an unknown edition, or ""."""
+    """Check whether `data` could be an edition of the book `text` whose checksum is unknown. Return
+    the reason why it cannot be, or "" if it is plausible."""
     expected_size = max(digest.bytes for digest in text.digests.values())
     if not expected_size // 2 <= len(data) <= expected_size * 2:
         return f"has {len(data):,} bytes, about {expected_size:,} are expected"

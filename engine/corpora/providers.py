@@ -73,10 +73,10 @@ def display_mirror(mirror: str) -> str:
 def from_mirror(
     mirror: str, catalogue: Catalogue, any_edition: bool, pause: float = PAUSE_SECONDS
 ) -> TextSet:
-    """Load a set from a folder, an archive, or the URL of either.
+    """Load a set of texts from a mirror: a folder, an archive, or the URL of either.
 
-    The texts have the catalogue's file names, or else Project Gutenberg's. Raises NotFoundError,
-    ConnectionFailed and RefusedError.
+    The files in the mirror must be named as in the catalogue or as at Project Gutenberg. Raises
+    NotFoundError, ConnectionFailed and RefusedError.
     """
     display_name = display_mirror(mirror)
     try:

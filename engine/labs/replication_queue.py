@@ -86,6 +86,6 @@ class ReplicationQueue(Generic[Operation]):
         return [(operation, self._reply_links.pop(operation.client)) for operation in acknowledged]
 
     def check(self) -> None:
-        """Assert the invariant."""
+        """Assert the invariants that the class's docstring lists."""
         assert 0 <= self._sent_count <= len(self._waiting), (self._sent_count, len(self._waiting))
         assert self._reply_links.keys() == {operation.client for operation in self._waiting}

@@ -64,7 +64,12 @@ class SessionTable(Generic[Answer]):
         self._last: dict[int, tuple[int, Answer]] = {}
 
     def classify(self, client: int, sequence: int) -> str:
-        """Classify a request as `NEW`, `REPEATED`, `STALE` or `EXPIRED`."""
+        """Compare a request's number with that of the client's last executed request.
+
+        Return `NEW` for the next number, `REPEATED` for the same number, and `STALE` for an earlier
+        one. Return `EXPIRED` if numbers were skipped, which means that the client was evicted from
+        the table.
+        """
         last, _ = self._last.get(client, (0, None))
         if sequence == last + 1:
             return NEW
@@ -88,5 +93,6 @@ class SessionTable(Generic[Answer]):
         return [(client, *last) for client, last in self._last.items()]
 
     def import_rows(self, rows: Iterable[tuple[int, int, Answer]]) -> None:
-        """Add rows of another table; after all of them, in order, this table is its copy."""
+        """Add (client, sequence number, answer) rows that another table has exported. Importing all
+        its rows in order makes this table a copy of it."""
         self._last.update((client, (sequence, answer)) for client, sequence, answer in rows)

@@ -23,7 +23,7 @@ class SlowWordCount(WordCount):
     _bytes_since_pause = 0
 
     def map(self, document: str, record: str) -> Iterator[Pair]:
-        """Yield each word of a line, with 1."""
+        """Yield (word, 1) for each word of a line, pausing to keep to `BYTES_PER_SECOND`."""
         self._bytes_since_pause += len(record) + 1
         if self._bytes_since_pause >= STEP_BYTES:
             pause(self._bytes_since_pause / BYTES_PER_SECOND)

@@ -130,7 +130,8 @@ class Playground:
 
 
 def verdict(store: dict[str, Any], job: dict[str, Any]) -> tuple[str, list[str]]:
-    """Return the level and the sentences at the top of the page; only a loss is `CRITICAL`."""
+    """Return the severity and the sentences of the banner at the top of the page. The severity is
+    `CRITICAL` only if acknowledged writes were lost or the word counts are wrong."""
     problems = [problem for problem in (store["problem"], job["problem"]) if problem]
     losses = []
     if lost := store["lost"]:

@@ -44,7 +44,8 @@ class DurableEnvironment(SocketEnvironment):
         *listeners: ClientListener,
         **identity: Any,
     ) -> None:
-        """`folder` is the directory of the log."""
+        """Set up the sockets and the disk threads. `folder` is the directory of the log, and `work`
+        is the function that runs each job in the background thread."""
         super().__init__(*listeners, **identity)
         self.log, self._folder = log, folder
         self._written_ticket = self._synced_ticket = 0
@@ -52,7 +53,8 @@ class DurableEnvironment(SocketEnvironment):
         """True if the latest write has been passed to the log file and its fsync has been
         requested."""
         self._marks: deque[tuple[int, int]] = deque()
-        """(ticket, log position) of writes that are not durable yet."""
+        """For each write that is not durable yet, its ticket and the log position that an fsync
+        must reach to make it durable."""
         self._fsync_thread = FsyncThread()
         self.fsync_durations = DurationHistogram()
         """Histogram of the durations of the log's fsyncs. If several finish between two polls, only

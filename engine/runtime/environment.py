@@ -22,7 +22,7 @@ from engine.wire.listener import Listener
 from engine.wire.reconnecting_dialer import ReconnectingDialer
 
 WAIT_MS_MAX = 200
-"""Longest wait: bounds the delay until a termination signal is noticed."""
+"""Longest time for one poll of the sockets, so that a termination signal is noticed soon."""
 IDLE_TIMEOUT: Nanos = 60 * SECOND
 """Time without messages after which a peer is disconnected; the next message connects it again."""
 CHECK_INTERVAL: Nanos = SECOND
@@ -158,11 +158,12 @@ class SocketEnvironment:
             self._role_listeners[role].send_encoded(kind, batch)
 
     def write(self, writes: Sequence[Write]) -> int:
-        """Fail: this environment has no disk."""
+        """Raise AssertionError, since an environment without a disk must never be asked to
+        write."""
         raise AssertionError(f"this environment has no log, but got {writes}")
 
     def start(self, job: Job) -> None:
-        """Fail: this environment runs no jobs."""
+        """Raise AssertionError, since this environment has no thread for background jobs."""
         raise AssertionError(f"this environment runs no jobs, but got {job}")
 
     def crash_point(self, name: str) -> None:
@@ -199,7 +200,8 @@ class SocketEnvironment:
         self._deferred += [dialer.frames for dialer in self._peers.values()]
 
     def allow_busy_poll(self, allowed: bool) -> None:
-        """Allow or forbid busy polling: with many active clients other processes need the CPU."""
+        """Allow or forbid polling the sockets in a busy loop. It should be forbidden when many
+        clients are active, because other processes then need the CPU."""
         self._poller.may_spin = allowed
 
     def has_events(self) -> bool:

@@ -16,7 +16,8 @@ MAPPED_BYTES = 1 << 18
 """Size from which malloc gives a block its own mmap, so that freeing the block leaves no hole in
 the heap."""
 ALLOWANCE_MIN = 64 << 20
-"""Memory that `within_available_memory` always allows, since there may be swap."""
+"""Bytes that `within_available_memory` lets the process allocate even if less memory is available,
+since the machine may have swap space."""
 _M_MMAP_THRESHOLD, _M_ARENA_MAX = -3, -8
 
 

@@ -354,7 +354,8 @@ def available_memory(root: str = "") -> int:
 
 
 def out_of_memory() -> str:
-    """Return the message for a MemoryError."""
+    """Return the message that the user sees after a MemoryError. It names the `ulimit` that is set,
+    or else the available memory."""
     import resource
 
     for kind, name in ((resource.RLIMIT_AS, "ulimit -v"), (resource.RLIMIT_DATA, "ulimit -d")):

@@ -1,4 +1,5 @@
-"""The end of a process: SIGTERM as an exception, buffered output, and the status after Ctrl-C."""
+"""Orderly exit of a process: turn SIGTERM into an exception, flush buffered output, and exit with
+the right status after Ctrl-C."""
 
 from __future__ import annotations
 
@@ -109,18 +110,18 @@ class _Fork:
         self._masks = _thread._local()
 
     def prepare(self) -> None:
-        """Block SIGTERM if it has the handler of `Termination`."""
+        """Before a fork, block SIGTERM if `Termination` has installed its handler."""
         self._masks.before = None
         if signal.getsignal(signal.SIGTERM) is _terminate:
             self._masks.before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
 
     def leave(self) -> None:
-        """Restore the signals that were blocked before."""
+        """After a fork, restore the signal mask that `prepare` saved."""
         if self._masks.before is not None:
             signal.pthread_sigmask(signal.SIG_SETMASK, self._masks.before)
 
     def begin(self) -> None:
-        """Restore the handler in the child, then the signals that were blocked before."""
+        """In the child of a fork, restore the earlier SIGTERM handler and then the signal mask."""
         if self._masks.before is not None:
             signal.signal(signal.SIGTERM, self.handler)
         self.leave()

@@ -39,10 +39,10 @@ VERSION = 1
 HEADER = struct.Struct("<8sII16sI")
 RECORD = struct.Struct("<IIQI")
 RECORD_MAX = 1 << 30
-"""Maximum bytes of kind and body."""
+"""Maximum size of a journal record in bytes, counting its kind and its body."""
 
 _CHECKED = RECORD.size - 4
-"""Bytes of a record's head that its CRC covers: all but the CRC."""
+"""Number of bytes of a record's header that the CRC covers: all except the CRC field itself."""
 
 
 class Journal(OpenFile):

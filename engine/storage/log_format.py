@@ -72,7 +72,7 @@ def make_position(number: int, offset: int) -> int:
 
 
 def segment_of(position: int) -> int:
-    """Return the number of the segment that contains a position."""
+    """Return the number of the segment file that contains a log position."""
     return position >> _OFFSET_BITS
 
 

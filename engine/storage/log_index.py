@@ -179,7 +179,7 @@ class GroupIndex:
             self.missing_until = None
 
     def _drop_entries_up_to(self, behind: LogEnd) -> None:
-        """Drop all entries; those up to `behind` become unknown."""
+        """Forget all entries in the index. The next entry that is added must follow `behind`."""
         del self.positions[:], self.sizes[:], self.terms[:], self.cached[:], self.configs[:]
         self.known_after = behind
 
@@ -198,7 +198,8 @@ class GroupIndex:
         return RecoveredLog(self.term, self.vote, self.base, *entries, self.missing_until)
 
     def check(self) -> None:
-        """Assert the invariants."""
+        """Assert that the index's arrays, cached entries and configurations agree with each
+        other."""
         positions, configs = list(self.positions), [index for index, _ in self.configs]
         lengths = {len(positions), len(self.sizes), len(self.terms), len(self.cached)}
         assert len(lengths) == 1, "the columns differ in length"

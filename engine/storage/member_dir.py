@@ -39,7 +39,8 @@ from engine.storage.filesystem import LocalDirectory
 ID_FILE_BYTES_MAX = 4096
 VERSION = 1
 VERSION_MAX = 5
-"""Highest version of `member`, and highest format level of a store, that this release knows."""
+"""Highest version of the file `member` that this release can read. It is also the highest format
+level of a store that this release supports."""
 MEMBER_BITS = 53
 """Number of bits in a member ID: few enough that every JSON parser represents the ID exactly."""
 FORCED, NEXT_LOG = "forced", "next-log"

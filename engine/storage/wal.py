@@ -495,7 +495,8 @@ class WriteAheadLog:
 
     @property
     def has_unwritten_watermark(self) -> bool:
-        """Return whether more data is durable than any record in the log says."""
+        """Return whether the durable position has advanced beyond the last watermark, which is the
+        durable position that is recorded in the log itself."""
         return self._durable > self._written_watermark
 
     def write_watermark(self) -> None:
@@ -625,7 +626,7 @@ class WriteAheadLog:
             return oldest < segment_of(self._end) and not needed
 
     def check(self) -> None:
-        """Assert the invariants."""
+        """Assert that the log's positions are in order and that every entry's segment exists."""
         assert self._written_watermark <= self._durable <= self._end, "a wrong durable mark"
         assert self._open[0].number >= segment_of(self._durable), "a finished segment is open"
         for group in self._groups.values():

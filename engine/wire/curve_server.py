@@ -230,7 +230,8 @@ class CurveServer:
             self.zap.send_multipart([b"1.0", request_id, code, text, key.encode(), b""])
 
     def _check_request(self, frames: list[bytes]) -> tuple[str, str]:
-        """Return (key, reason for rejection or "")."""
+        """Check an authentication (ZAP) request from ZeroMQ. Return the client's public key and the
+        reason for rejecting it, which is "" if the key is accepted."""
         if len(frames) != 7 or frames[2] != DOMAIN or frames[5] != b"CURVE":
             return "", "stranger"
         key = frames[6].hex()
@@ -292,7 +293,8 @@ class CurveServer:
     def with_senders(
         self, messages: Iterable[tuple[bytes, bytes, bytes, bytes]]
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield (route, frame) of each message; `sender` is set while it is handled."""
+        """Yield (route, frame) for each received message. While the caller handles a message,
+        `self.sender` says who sent it."""
         for route, frame, user, fd in messages:
             self.sender = Sender(user.decode(), int(fd or b"-1"))
             self._proven_fds.add(self.sender.fd)

@@ -35,7 +35,7 @@ FRAME_MAX = 16 << 20
 BODY_MAX = FRAME_MAX - HEADER.size
 HEADER_BYTES = HEADER.size
 PREFIX_BYTES = HEADER_BYTES - 4
-"""Size of the header fields before the length."""
+"""Size of an envelope's header without its last field, the length."""
 
 
 class VersionError(DecodeError):

@@ -10,8 +10,11 @@ HANDSHAKE_MS = 5_000
 
 @register_message(1)
 class Hello(Record):
-    """First message of a dialer. `node` -1 requests a number. `nonce` distinguishes a repeated
-    hello from a new one."""
+    """First message of the handshake, from the side that connects (the dialer).
+
+    If `node` is -1, the listener assigns a node number. The random `nonce` lets the listener tell a
+    retransmitted hello from a new one.
+    """
 
     role: str
     node: int
@@ -36,7 +39,8 @@ class Proof(Record):
 
 @register_message(4)
 class Welcome(Record):
-    """The listener accepted the dialer as this node."""
+    """Last message of the handshake: the listener has accepted the dialer under this node
+    number."""
 
     node: int
     incarnation: int

@@ -206,12 +206,14 @@ def check_key_folder(path: str) -> None:
 
 
 def read_private(path: str) -> str:
-    """Read a file that no other user can read. Raises NotFoundError, RefusedError."""
+    """Read a file that holds secrets. Raises RefusedError if other users have access to it, and
+    NotFoundError if it is missing."""
     return _read(path, ACCESS, 600)
 
 
 def read_public(path: str) -> str:
-    """Read a file that no other user can write. Raises NotFoundError, RefusedError."""
+    """Read a file of public keys. Raises RefusedError if other users can write to it, and
+    NotFoundError if it is missing."""
     return _read(path, WRITE, 644)
 
 

@@ -44,7 +44,8 @@ does not resolve yet, and binds once it does."""
 
 
 def client_descriptor_limit() -> int | None:
-    """Return the number of open descriptors from which clients are refused; None without one."""
+    """Return how many file descriptors may be open before new clients are refused, or None if the
+    process has no limit on open files."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if limit == resource.RLIM_INFINITY:
         return None

@@ -34,7 +34,8 @@ class Requirements(NamedTuple):
     files: tuple[str, ...] = ()
 
     def missing(self) -> str:
-        """Return a sentence about missing requirements, or ""."""
+        """Return a sentence that names the missing programs and files and says what to install, or
+        "" if nothing is missing."""
         wanted = [name for name in self.programs if not shutil.which(name, path=search_path())]
         wanted += [name for name in self.files if not Path(name).exists()]
         return f"{', '.join(wanted)} not found; install {self.packages}" if wanted else ""
@@ -93,7 +94,8 @@ class Store(ABC):
 
     @classmethod
     def version(cls) -> str:
-        """Return the first line that its version command prints, or ""."""
+        """Return the first line that `version_command` prints, or "" if the store has no such
+        command."""
         if not cls.version_command:
             return ""
         environment = {**os.environ, "PATH": search_path()}

@@ -109,7 +109,8 @@ class LockServer:
         return Ready(sends=sends, wake_at=wake_at)
 
     def check(self) -> None:
-        """Assert the invariants above, as far as they are visible here."""
+        """Assert that only a primary has operations waiting for the backup, and check their
+        queue."""
         assert self.role == PRIMARY or not self._queue, (self.role, len(self._queue))
         self._queue.check()
 

@@ -23,7 +23,8 @@ NAME_CHARACTERS_MAX = 512
 
 @register_message(80)
 class Operation(Record):
-    """Request of a client: `sequence` counts its operations from 1; retries keep the number."""
+    """A client's request to lock or unlock. The client numbers its requests from 1 in `sequence`,
+    and a retry keeps its number."""
 
     client: int
     sequence: int
@@ -53,17 +54,19 @@ class Forward(Record):
 
 @register_message(83)
 class ForwardAck(Record):
-    """Acknowledgement of the backup: every operation up to this number has taken effect."""
+    """Message from the backup to the primary: it has applied the first `applied_count`
+    operations."""
 
     applied_count: int
 
 
 @register_message(84)
 class ServingAlone(Record):
-    """Notice of the primary that it serves without the backup, whose state is therefore out of
-    date."""
+    """Message from the primary to the backup: the primary now serves without the backup, so the
+    backup's state is out of date."""
 
 
 @register_message(85)
 class ForwardRefused(Record):
-    """Rejection by a backup that serves clients itself, so the sender is no longer the primary."""
+    """The backup's reply to a forwarded operation after it has taken over. It tells the receiver
+    that it is no longer the primary."""

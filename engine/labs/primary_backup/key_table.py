@@ -70,7 +70,8 @@ class KeyTable:
         yield CopyChunk(view, count, True, applied, tuple(rows), tuple(sessions))
 
     def import_chunk(self, chunk: CopyChunk) -> None:
-        """Add a chunk of another table; after all chunks, in order, this table is equal to it."""
+        """Add one chunk of a copy of another server's table. Importing all chunks in order makes
+        the two tables equal."""
         self.values.update(chunk.rows)
         self.sessions.import_rows((s.client, s.sequence, Answer(*s)) for s in chunk.sessions)
         self.applied_count = chunk.applied_count

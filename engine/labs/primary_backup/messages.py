@@ -24,7 +24,8 @@ VALUE_CHARACTERS_MAX = 1 << 20
 
 @register_message(112)
 class Operation(Record):
-    """Request of a client: `sequence` counts its operations from 1; retries keep the number."""
+    """A client's request to the store. The client numbers its requests from 1 in `sequence`, and a
+    retry keeps its number."""
 
     client: int
     sequence: int
@@ -56,8 +57,8 @@ class Forward(Record):
 
 @register_message(115)
 class ForwardAck(Record):
-    """Acknowledgement of the backup of `view`: every operation up to this number has taken
-    effect."""
+    """Message from the backup of `view` to the primary: the backup has applied the first
+    `applied_count` operations."""
 
     view: int
     applied_count: int

@@ -105,7 +105,7 @@ class StoreServer:
         return Ready(sends=sends, wake_at=min(self._ping_at, retry_at))
 
     def check(self) -> None:
-        """Assert the invariants above, as far as they are visible here."""
+        """Assert those invariants of the class that one server can check alone."""
         assert self.primary or not self._queue, len(self._queue)
         complete = self.complete_view
         assert not self.primary or complete == self.view.number, (complete, self.view)

@@ -83,7 +83,7 @@ class ViewService:
         return Ready(sends=sends, wake_at=min(dead_at, default=None))
 
     def check(self) -> None:
-        """Assert the invariants, as far as they are visible here."""
+        """Assert that the current view and the set of crashed servers are consistent."""
         assert (self.number == 0) == (self.primary == NO_SERVER), (self.number, self.primary)
         assert self.primary != self.backup or self.number == 0, self.primary
         assert self._crashed <= {self.primary, self.backup}, self._crashed

@@ -1,7 +1,8 @@
-"""Function that runs in a process of its own: the blocking interface of a `Supervisor`.
+"""Run a function in a new process and wait for it. This is a blocking wrapper of `Supervisor`.
 
-By default the process has none of this one's threads, open files or objects. On Linux it is then
-forked by a zygote that has imported only the engine, and that lasts as long as the program.
+By default the new process inherits none of the caller's threads, open files or objects. On Linux it
+is then forked by a zygote: a helper process that has imported only the engine, and that lives as
+long as the program.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ class FreshProcess:
                 started = self._supervisor.start_helper(_enter, title, passed)
                 _running.add(self)
         self._node, self.pid, self.sentinel = started
-        """`sentinel` becomes readable when the process has exited."""
+        """`sentinel` is a file descriptor that becomes readable when the process has exited."""
 
     def kill(self) -> None:
         """Send SIGKILL."""

@@ -59,7 +59,7 @@ class ChildExited(Record):
 
 
 class Starter(Protocol):
-    """Interface of the ways to start processes."""
+    """Interface of an object that starts child processes and reports their starts and exits."""
 
     def start(self, launch: Launch, descriptors: tuple[int, ...]) -> None:
         """Request a process; `ChildStarted` or `ChildExited` follows.
@@ -165,5 +165,6 @@ def unpack(packet: bytes) -> tuple[Any, ...]:
 
 
 def report_failure(node: int, error: OSError) -> None:
-    """Print why a process could not be started; its exit code cannot say it."""
+    """Print why a worker process could not be started, since an exit code cannot carry the
+    reason."""
     print_notice(f"worker {node} cannot be started: {error.strerror}.")

@@ -28,8 +28,8 @@ class ProgressPages:
 
     @classmethod
     def create(cls, path: str, slots: int) -> ProgressPages:
-        """Create the file anew, all words 0. Mappings of an older file at this path are not
-        affected.
+        """Create the file with all counters at 0, replacing any older file at this path. Processes
+        that have mapped the older file are not affected.
 
         Raises OSError, for example when the disk is full.
         """
@@ -55,16 +55,16 @@ class ProgressPages:
             os.close(fd)
 
     def slot(self, index: int) -> memoryview:
-        """Return a page as a writable view of 16 words."""
+        """Return one worker's page as a writable view of 16 counters of 64 bits."""
         assert 0 <= index < self.slots, index
         return self._words[index * WORDS : (index + 1) * WORDS]
 
     def read(self, index: int) -> tuple[int, ...]:
-        """Return the current words of a page."""
+        """Return the current counters of one worker's page."""
         return tuple(self.slot(index))
 
     def close(self) -> None:
-        """Release the memory once no view of it is left."""
+        """Give up the mapping. The memory is released when the last view from `slot` is gone."""
         self._words = memoryview(b"").cast("Q")
         self.slots = 0
 

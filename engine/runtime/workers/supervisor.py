@@ -113,7 +113,7 @@ class Supervisor(Closeable):
         return ZygoteStarter(self._hash_seed, self._modules, self._copy or Fork)
 
     def start(self, nodes: Iterable[int]) -> None:
-        """Call `spawn` for each node."""
+        """Start a worker process for each node number, as `spawn` does."""
         for node in nodes:
             self.spawn(node)
 

@@ -37,7 +37,7 @@ _EXITING = 0x4
 
 
 def can_list_threads() -> bool:
-    """Return whether `missed_thread` works on this system."""
+    """Return whether /proc lists this process's threads, which `missed_thread` needs."""
     return os.path.isdir("/proc/self/task")
 
 

@@ -43,7 +43,8 @@ _INHERITED = (b"Umask", b"Uid", b"Gid", b"Groups", b"Cpus_allowed", b"CapEff", b
 
 
 def inherited_state() -> list[object]:
-    """Return the settings of this process that a zygote inherits and passes on."""
+    """Return the settings that a zygote inherits from this process and passes on to its children,
+    such as the process group, the priority and the resource limits."""
     inherited: list[object] = [os.getpgid(0), os.getpriority(os.PRIO_PROCESS, 0)]
     with suppress(OSError), open("/proc/self/status", "rb") as status:
         inherited += [line for line in status if line.startswith(_INHERITED)]
