@@ -76,9 +76,11 @@ extensions = [
 ]
 typed = runpy.run_path("ext/typed/declarations.py")
 typed_flags = [*FLAGS, *TYPED_FLAGS, *own_flags]
+typed_sources = {name: typed["source_of"](name) for name in typed["MODULES"]}
 typed_extensions = [
-    Extension(name, [typed["source_of"](name)], extra_compile_args=typed_flags)
-    for name in typed["MODULES"]
+    # Tests refuse a module that is older than its source, even if Cython's output is the same.
+    Extension(name, [source], depends=[source], extra_compile_args=typed_flags)
+    for name, source in typed_sources.items()
     # Threads share some of their objects, whose fields only the GIL protects.
     if not sysconfig.get_config_var("Py_GIL_DISABLED")
 ]
