@@ -167,7 +167,7 @@ class ApiPage:
     def _module(self, module: str) -> Iterator[str]:
         sections, links, constants = [], [], {}
         for name, (home, node) in self._modules[module].items():
-            text = required_prose(f"{module}.{name}", docstring(node, self._release.modules[home]))
+            text = required_prose(f"{module}.{name}", docstring(node, self._release.tree(home)))
             if not isinstance(node, Function | ast.ClassDef):
                 constants.setdefault(text, []).append(f"`{variable(name, node)}`")
                 continue

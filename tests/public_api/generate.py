@@ -29,19 +29,26 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 class Release:
-    """The texts and the parsed modules of a release. `files` has the text of each path."""
+    """The manual and the modules of a release. `files` has the text of each path."""
 
     def __init__(self, files: dict[str, str]) -> None:
         self.files = files
         self.modules = {
-            re.sub(r"(/__init__)?\.pyi?$", "", path).replace("/", "."): ast.parse(text)
+            re.sub(r"(/__init__)?\.pyi?$", "", path).replace("/", "."): text
             for path, text in files.items()
             if re.fullmatch(r"engine/.*\.pyi?", path)
         }
+        self._trees: dict[str, ast.Module] = {}
+
+    def tree(self, module: str) -> ast.Module:
+        """Return the syntax tree of a module. Few are needed, so each is parsed at first use."""
+        if module not in self._trees:
+            self._trees[module] = ast.parse(self.modules[module])
+        return self._trees[module]
 
     def definition(self, module: str, name: str) -> Definition | None:
         """Return the module and the statement that define a name, following imports."""
-        for node in statements(self.modules[module].body if module in self.modules else []):
+        for node in statements(self.tree(module).body if module in self.modules else []):
             if name in defined_names(node):
                 return module, node
             for alias in node.names if isinstance(node, ast.ImportFrom) else ():
@@ -51,7 +58,7 @@ class Release:
 
     def _imported(self, module: str, name: str) -> str:
         """Return the full name of a module that `module` imports from a package."""
-        imports = [node for node in self.modules[module].body if isinstance(node, ast.ImportFrom)]
+        imports = [node for node in self.tree(module).body if isinstance(node, ast.ImportFrom)]
         found = [f"{node.module}.{name}" for node in imports if name in ast.unparse(node).split()]
         return found[0] if found else name
 
@@ -62,7 +69,7 @@ class Release:
         for module in re.findall(r"`(engine[\w.]*)`", section.partition("|")[2]):
             definition = self.definition(module, "__all__")
             assert definition, f"{module} has no __all__"
-            aliases = (one for one in ast.walk(self.modules[module]) if isinstance(one, ast.alias))
+            aliases = (one for one in ast.walk(self.tree(module)) if isinstance(one, ast.alias))
             is_package = f"{module.replace('.', '/')}/__init__.py" in self.files
             exported = [one.name for one in aliases if is_package and one.asname == one.name]
             found[module] = list(dict.fromkeys([*ast.literal_eval(definition[1].value), *exported]))
@@ -135,21 +142,24 @@ def is_property(node: Function) -> bool:
 
 def parameter_list(node: ast.AST) -> str:
     """Return `(a, b=, *, c=)` for a callable, where `=` marks a default, and "" for the rest."""
+
+    def word(name: str, default: ast.expr | None) -> str:
+        return f"{name}=" if default else name
+
     if is_record(node):
         fields = [one for one in node.body if isinstance(one, ast.AnnAssign)]
-        return f"({', '.join(one.target.id + '=' * bool(one.value) for one in fields)})"
+        return f"({', '.join(word(one.target.id, one.value) for one in fields)})"
     if not isinstance(node, Function) or is_property(node):
         return ""
     args = node.args
-    positional = args.posonlyargs + args.args
-    required = len(positional) - len(args.defaults)
-    words = [one.arg + "=" * (index >= required) for index, one in enumerate(positional)]
+    positional = [one.arg for one in args.posonlyargs + args.args]
+    defaults = [None] * (len(positional) - len(args.defaults)) + args.defaults
+    words = list(map(word, positional, defaults))
     is_bound = node.col_offset and words[:1] in (["self"], ["cls"])
-    words = words[1:] if is_bound else words
-    keywords = zip(args.kwonlyargs, args.kw_defaults, strict=True)
-    words += ["*"] * bool(args.kwonlyargs) + [
-        one.arg + "=" * bool(given) for one, given in keywords
-    ]
+    if is_bound:
+        del words[0]
+    if args.kwonlyargs:
+        words += ["*", *map(word, [one.arg for one in args.kwonlyargs], args.kw_defaults)]
     return f"({', '.join(words)})"
 
 
@@ -162,7 +172,9 @@ def read_working_tree() -> Release:
 
 
 def read_release(commit: str) -> Release:
-    archive = subprocess.check_output(["git", "archive", commit], cwd=FOLDER.parents[1])
+    archive = subprocess.check_output(
+        ["git", "archive", commit, "README.md", "docs", "engine"], cwd=FOLDER.parents[1]
+    )
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
         texts = [one for one in files if one.name.endswith((".py", ".pyi", ".md"))]
         return Release({one.name: files.extractfile(one).read().decode() for one in texts})

@@ -22,7 +22,7 @@ ALSO_NEEDED = {"NoValue", "Text", "TextJob", "calls", "commands", "operations"}
 
 
 def lost_names(release: Release, module: str, needed: set[str]) -> Iterator[str]:
-    body = release.modules[module].body
+    body = release.tree(module).body
     if declared := release.definition(module, "__all__"):
         exported, imported = set(ast.literal_eval(declared[1].value)), set()
     else:
