@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import pytest
 from code_rules import ROOT, kernel_sources
-from support import QUICK_BUILD, import_or_skip, run
+from support import QUICK_BUILD, import_or_skip, in_soak, run
 
 from engine import __version__
 
@@ -191,8 +191,15 @@ def ordinary_user(home: Path) -> dict[str, object]:
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("source", ["wheel", "git"])
-@pytest.mark.parametrize("installer", ["pip", "uv"])
+@pytest.mark.parametrize(
+    ("installer", "source"),
+    [
+        ("pip", "git"),
+        ("uv", "wheel"),
+        pytest.param("pip", "wheel", marks=in_soak),
+        pytest.param("uv", "git", marks=in_soak),
+    ],
+)
 def test_ordinary_user_runs_the_three_uses(built: Built, installer: str, source: str) -> None:
     python = os.path.realpath(sys.executable)
     package = built.wheel if source == "wheel" else f"git+{built.repository.as_uri()}"

@@ -105,7 +105,6 @@ SUITES = {
         kv/processes/test_deployment_examples cli/test_installation web/browser/test_screenshots
         """,
         ALL,
-        soak_slices=0,
     ),
     "operations": Suite(
         "hosts, upgrades, dashboards and temporary stores, whose replicas load the Redis gateway",
