@@ -27,7 +27,10 @@ from code_rules import (
 )
 from linux_names import LINUX_METHODS, LINUX_NAMES, LINUX_PATHS
 
+PRODUCT_FUNCTION_LINES_MAX = 70
+"""Limit of the Python functions in `engine` and `cmd`."""
 FUNCTION_LINES_MAX = 100
+"""Limit of all other functions: those of kernels, tests and benchmarks."""
 
 # --- imports -------------------------------------------------------------------------------------
 
@@ -85,6 +88,24 @@ def syncs(source: Source) -> Found:
         name = getattr(node, "attr", None) or getattr(node, "id", None)
         if name in ("fsync", "fdatasync", "F_FULLFSYNC"):
             yield node.lineno, f"{name}: what is durable is decided in engine/storage"
+
+
+def is_boolean(node: ast.expr) -> bool:
+    """Return whether an expression is a comparison, a negation, `bool(…)` or a name like `is_x`."""
+    if isinstance(node, ast.UnaryOp):
+        return isinstance(node.op, ast.Not)
+    if isinstance(node, ast.Call):
+        return called(node) in ("bool", "isinstance", "any", "all") or is_boolean(node.func)
+    if isinstance(node, ast.BoolOp):
+        return all(map(is_boolean, node.values))
+    name = getattr(node, "attr", None) or getattr(node, "id", "")
+    return isinstance(node, ast.Compare) or name.lstrip("_").startswith(("is_", "has_"))
+
+
+def boolean_factors(source: Source) -> Found:
+    for node in source.nodes(ast.BinOp):
+        if isinstance(node.op, ast.Mult) and (is_boolean(node.left) or is_boolean(node.right)):
+            yield node.lineno, "multiplies by a boolean: write the `if` that this means"
 
 
 def sleeps(source: Source) -> Found:
@@ -333,6 +354,12 @@ RULES = [
         Source("engine/x.py", "try:\n    f()\nexcept Exception:\n    pass\n"),
     ),
     Rule("no shell", python_files(*FOLDERS), shells, Source("cmd/x.py", "run('ls', shell=True)\n")),
+    Rule(
+        "a condition is no factor",
+        python_files("engine", "cmd"),
+        boolean_factors,
+        Source("engine/x.py", 'flags = ["--force"] * is_forced\n'),
+    ),
     Rule("output is escaped", outside_terminal, bare_output, Source("cmd/x.py", "print(name)\n")),
     Rule(
         "suggested commands are quoted",
@@ -551,12 +578,17 @@ def kernel_functions(lines: list[str]) -> Iterator[tuple[str, int]]:
         yield found[2], last - begin + 1
 
 
+def lines_allowed(path: str) -> int:
+    is_product = python_files("engine", "cmd")(path)
+    return PRODUCT_FUNCTION_LINES_MAX if is_product else FUNCTION_LINES_MAX
+
+
 def too_long(files: Iterable[Source]) -> list[str]:
     return [
         f"{source.path}:{name} has {lines} lines"
         for source in files
         for name, lines in function_lengths(source)
-        if lines > FUNCTION_LINES_MAX
+        if lines > lines_allowed(source.path)
     ]
 
 
@@ -566,7 +598,7 @@ def test_functions_stay_short() -> None:
 
 
 def test_long_function_is_found() -> None:
-    limit = FUNCTION_LINES_MAX
+    limit = PRODUCT_FUNCTION_LINES_MAX
     long = Source("engine/x.py", "def f():\n" + "    a()\n" * limit)
     assert too_long([long]) == [f"engine/x.py:f has {limit + 1} lines"]
     short = Source("engine/x.py", "def f():\n" + "    a()\n" * (limit - 1))
