@@ -51,10 +51,8 @@ class Peer(NamedTuple):
     """True if it is fast enough for `--quick`."""
 
 
-DEFAULT_PEERS = (
-    Peer(TUNED_RUST, "wordcount_tuned.rs", program="rustc", quick=True),
-    Peer(STD_RUST, "wordcount.rs", program="rustc", quick=True),
-)
+RUST = Peer(TUNED_RUST, "wordcount_tuned.rs", program="rustc", quick=True)
+DEFAULT_PEERS = (RUST, Peer(STD_RUST, "wordcount.rs", program="rustc", quick=True))
 OTHER_PEERS = (
     Peer("multiprocessing.Pool", "python_pool.py", quick=True),
     Peer("DuckDB", "duckdb_sql.py", "duckdb", quick=True),

@@ -1,7 +1,8 @@
 """Benchmark of `engine count`: its sorted table, counts by document, stems and collocations.
 
 * `table` compares the command with its defaults, written as CSV, with the baseline *P*: `engine mr
-  run wordcount` on the same generated text.
+  run wordcount` on the same generated text. It also runs the tuned Rust program, which writes only
+  words and their counts, in the order of the words.
 * `documents` cuts that text into files of 20 kB. It compares `--by document`, written as Parquet,
   with `CountVectorizer`, which writes no matrix.
 * `collocations` compares `--collocations` with `--ngram 1-2`, both printed and written as CSV. It
@@ -33,7 +34,7 @@ from harness.workload import engine_command, make_parser
 
 from jobs import competitors
 from jobs import corpus_forms as forms
-from jobs.competitors import Inputs, Peer
+from jobs.competitors import RUST, Inputs, Peer
 from jobs.corpora import Corpora, seconds, with_seconds
 from jobs.inputs import parse_size, size_name
 from jobs.report import MB
@@ -147,9 +148,12 @@ class CountTable(Corpora):
     def table(self) -> None:
         title, given = f"sorted table of {size_name(self.text.bytes)}", self.text.inputs
         ours = self.count(given, "answer.csv", self.check_csv)
-        self.add_ratio(
-            title, self.beside_plain(title, self.text, given, ours), ours.name, ["P"], 1.6
-        )
+        peers = competitors.peer_candidates([RUST], self.options.workers, given, self.build)
+        taking, missing = competitors.select_runnable(peers, only=())
+        self.missing.update(missing)
+        rows = self.beside_plain(title, self.text, given, ours, *taking)
+        self.add_ratio(title, rows, ours.name, ["P"], 1.6)
+        self.add_ratio(title, rows, ours.name, [RUST.name], None)
 
     def words(self) -> None:
         import_module("Stemmer")

@@ -46,7 +46,9 @@ def test_count_checks_its_tables(tmp_path):
     import_or_skip("pyarrow", "parquet")
     arguments = "--size", "200K", "--rounds", "0", "--peers-python", "false"
     ran = benchmark("count", tmp_path, *arguments)
-    assert (ran.code, ran.out.count("| equal |")) == (0, 6), ran.err
+    rows_of_engine = [row for row in ran.out.splitlines() if "Rust" not in row]
+    assert (ran.code, sum("| equal |" in row for row in rows_of_engine)) == (0, 6), ran.err
+    assert "Rust, tuned" in ran.out  # as a row, or among the peers that are not installed
     next(tmp_path.glob("corpora/*-files-10/*/*.txt")).write_text("changed\n")
     ran = benchmark("count", tmp_path, *arguments, "--only", "documents")
     assert ran.code == 1
