@@ -26,6 +26,7 @@ from engine.mapreduce.request import Request
 from engine.mapreduce.spark import cluster_job, supervisor
 from engine.mapreduce.spark import messages as spark_messages
 from engine.mapreduce.spark.archive import JobArchive
+from engine.mapreduce.spark.bootstrap import task_function
 from engine.mapreduce.spark.messages import ClusterStatus, TaskReport, TaskSettings, pack, unpack
 from engine.mapreduce.spark.session import session_settings
 from engine.mapreduce.spark.status import NOTICE_SECONDS, StatusLine
@@ -231,6 +232,13 @@ def test_shipped_file_must_exist_and_be_relative(no_master, tmp_path):
 
 
 # --- tasks ---------------------------------------------------------------------------------------
+
+
+def test_task_function_is_unpickled_without_engine():
+    cloudpickle = import_or_skip("pyspark.cloudpickle", "spark")
+    function = task_function(spark_messages.ArchiveFile("/archive", "digest", "library"), "map")
+    script = "import pickle, sys; sys.modules['engine'] = None; pickle.load(sys.stdin.buffer)"
+    subprocess.run([sys.executable, "-c", script], input=cloudpickle.dumps(function), check=True)
 
 
 @pytest.mark.parametrize(
