@@ -67,7 +67,7 @@ def place_arguments(parser: Declarations) -> None:
     help_text = (
         "where the job runs: inline (this process), local (worker processes), spark (the cluster "
         "of spark-submit), spark://HOST:PORT (a standalone master) or sc://HOST:PORT (Spark "
-        "Connect); by default local, but with one process for less than 16 MB of input"
+        "Connect); by default local, but a small input (below 16 MB) gets at most one worker"
     )
     places = _Places(("inline", "local", "spark", "spark://HOST:PORT", "sc://HOST:PORT"))
     parser.option("--on", "WHERE", help_text, choices=places, default="")

@@ -95,8 +95,8 @@ def csv_field(
     * `delimiter` is not one ASCII character, or is a quote, CR or LF.
     * `width` is above 1, and a row may be a repeated header: its field equals `header_field`, apart
       from leading byte-order marks, or `header_field` is malformed or contains U+FFFD.
-    * `refuses_merged` is set, and a quoted field looks like rows that a stray quote has merged: it has
-      several lines, each of which is empty or has as many delimiters as a row.
+    * `refuses_merged` is set, and a quoted field looks like rows that a stray quote has merged: it
+      has several lines, each of which is empty or has as many delimiters as a row.
     """
 
 def arrow_field(

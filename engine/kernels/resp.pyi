@@ -98,8 +98,8 @@ class CommandBatch:
 
         * the owners of the connections that have no pending commands left;
         * (owner, response) for each request that was added with `RequestBuffer.submit`;
-        * (owner, new batch) for each connection whose responses were truncated. The caller must send
-          these batches.
+        * (owner, new batch) for each connection whose responses were truncated. The caller must
+          send these batches.
 
         Raises ValueError for a malformed response.
         """

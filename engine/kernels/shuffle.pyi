@@ -181,13 +181,15 @@ class ReduceLoop:
     ) -> None:
         """Prepare the loop over the keys of `reader`.
 
-        * `row(key, value)` converts a pair to an output row. None gives the default text of `Job.line`.
-        * Rows are appended to the list `rows`. `flush` is called when it is large, and must empty it.
-        * `prepare(number, key, values)`, if given, is called first for each key. It returns the values for
-          `reduce`, or None to skip the key.
+        * `row(key, value)` converts a pair to an output row. None gives the default text of
+          `Job.line`.
+        * Rows are appended to the list `rows`. `flush` is called when it is large, and must empty
+          it.
+        * `prepare(number, key, values)`, if given, is called first for each key. It returns the
+          values for `reduce`, or None to skip the key.
         * `check` is called after each key whose values did not fit into memory.
-        * `is_sum` says that `reduce` only yields the sum of the values. Small integers are then added up
-          without calling it.
+        * `is_sum` says that `reduce` only yields the sum of the values. Small integers are then
+          added up without calling it.
         """
     def run(self) -> None:
         """Reduce all remaining keys. If this raises an exception, calling it again continues with

@@ -30,15 +30,17 @@ class TextGenerator:
         """Create the vocabulary. Raises OverflowError if the alphabet is too small for it, or
         MemoryError.
 
-        * `letters`: the alphabet, as (lower case, upper case) in UTF-8. Both must have the same length.
+        * `letters`: the alphabet, as (lower case, upper case) in UTF-8. Both must have the same
+          length.
         * `draw`: 256 indexes into `letters`, each repeated in proportion to its frequency.
         * `accents`: the indexes of the accented letters. Of 256 words, `accented` get one of them.
         * `lengths`: the least and greatest length of a word, for ranks that have 0, 1, 2 … 32 bits.
-        * `slots`: an alias table for drawing a word's rank. Each slot is (first rank, number of ranks,
-          threshold out of 2^32, alternative slot).
-        * `growth`: how the vocabulary grows, as rising points (byte position, distinct words by then)
-          with linear interpolation.
-        * `separators`: 256 choices for what follows a word, each as (bytes, whether it ends a sentence).
+        * `slots`: an alias table for drawing a word's rank. Each slot is (first rank, number of
+          ranks, threshold out of 2^32, alternative slot).
+        * `growth`: how the vocabulary grows, as rising points (byte position, distinct words by
+          then) with linear interpolation.
+        * `separators`: 256 choices for what follows a word, each as (bytes, whether it ends a
+          sentence).
         * `line`: the length in bytes after which a space becomes a line break.
         """
     @property

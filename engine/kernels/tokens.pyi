@@ -31,9 +31,9 @@ class Tokenizer:
         """Create a tokenizer. `rule` defines what a word is:
 
         * "marks" or "letters": as described at `WordTable`.
-        * "unicode": invisible characters are removed, and the text is normalized to NFC. Each segment
-          between word boundaries (UAX #29) is a word if it has a letter or, with `numbers`, a digit.
-          Zero-width joiners at its end are dropped.
+        * "unicode": invisible characters are removed, and the text is normalized to NFC. Each
+          segment between word boundaries (UAX #29) is a word if it has a letter or, with `numbers`,
+          a digit. Zero-width joiners at its end are dropped.
         * "prose": as "unicode", but all apostrophes get one form, and underscores that mark italics
           are removed.
 

@@ -1,4 +1,7 @@
-"""Records of write-ahead log segments: encoding in batches, scanning and decoding."""
+"""Records of write-ahead log segments: encoding in batches, scanning and decoding.
+
+In the labs of MIT's 6.824, `labgob` encodes the log of Raft for the disk.
+"""
 
 cimport cython
 from cpython cimport array

@@ -1,8 +1,10 @@
-"""Tokenise, hash, count and partition words: `engine/kernels/words.pyi` is its manual.
+"""Split text into words, and count and partition them. `engine/kernels/words.pyi` has the details.
 
-The work is done by C headers, one for each concept: simd_dispatch.h picks simd_count.h for the
-machine's instruction set, over word_letters.h, word_table.h, word_reader.h, word_sort.h and
-word_section.h. Here is only what Python sees: arguments, exceptions, and the GIL let go.
+This is the inner loop of the word count, which is the app `wc` in the labs of MIT's 6.824.
+
+C headers do the work. simd_dispatch.h chooses the variant of simd_count.h for the machine's
+instruction set, which builds on word_letters.h, word_table.h, word_reader.h, word_sort.h and
+word_section.h. This file only converts arguments, raises exceptions and releases the GIL.
 """
 
 cimport cython

@@ -95,8 +95,9 @@ class Unpacker:
 
     `scratch`, `beat`, `selection` and `note` are described in `Reading`. The other arguments:
 
-    * `bundle_bytes`: if not 0, the small members of a tar archive are yielded together, in *bundles*
-      of about this size. The worker that decompresses the archive can pass these on to other workers.
+    * `bundle_bytes`: if not 0, the small members of a tar archive are yielded together, in
+      *bundles* of about this size. The worker that decompresses the archive can pass these on to
+      other workers.
     * `keeps_documents`: yield a document that is stored as a zip file, such as docx, as one file.
     * `skip`: called with the path and the error of each member that cannot be opened. It may raise
       the error again.
