@@ -4,8 +4,8 @@ Each wheel of a release passes this. It needs only the standard library, and no 
 """
 
 import csv
+import os
 import re
-import shlex
 import socket
 import subprocess
 import sys
@@ -17,13 +17,27 @@ README = Path(__file__).resolve().parents[1] / "README.md"
 WORDS = [f"{a}{b}{c}" for a in "abcdefgh" for b in "äöüßéñ" for c in "ijklmnop"]
 
 
-def run(command: str, folder: Path) -> str:
+def run(command: str, folder: Path, expected_code: int = 0) -> str:
     print("$", command, flush=True)
-    ran = subprocess.run(shlex.split(command), cwd=folder, stdout=subprocess.PIPE, text=True)
+    path = os.pathsep.join([os.environ["PATH"], os.path.dirname(sys.executable), os.defpath])
+    ran = subprocess.run(
+        ["/bin/sh", "-e", "-c", command],
+        cwd=folder,
+        env=os.environ | {"PATH": path},
+        stdout=subprocess.PIPE,
+        text=True,
+    )
     print(ran.stdout, end="", flush=True)
-    if ran.returncode:
+    if ran.returncode != expected_code:
         sys.exit(f"`{command}` exited with code {ran.returncode}.")
     return ran.stdout
+
+
+def scripts_of_readme() -> list[str]:
+    """Return the commands of each example, with a smaller input for the benchmark."""
+    text = README.read_text("utf-8").replace("\\\n", "").replace("--size 1G", "--size 2M")
+    examples = re.findall(r"(?ms)^```\n(\$ .*?)^```$", text)
+    return ["\n".join(re.findall(r"(?m)^\$ (.+)", example)) for example in examples]
 
 
 def check_uses(folder: Path) -> None:
@@ -33,13 +47,16 @@ def check_uses(folder: Path) -> None:
         text = (" ".join(WORDS[::step]) + "\n") * 500
         (folder / f"texts/{step}.txt").write_text(text, "utf-8")
         expected.update(text.split())
-    count, bench, chaos = re.findall(r"^\$ (engine .+)", README.read_text("utf-8"), re.MULTILINE)
+    count, bench, crash = scripts_of_readme()
     run(count, folder)
     with open(folder / "freq.csv", encoding="utf-8-sig") as table:
         counted = {row["word"]: int(row["count"]) for row in csv.DictReader(table)}
     assert counted == expected, "the counts are wrong"
     assert "MB/s" in run(bench, folder)
-    assert "all runs gave the same bytes" in run(chaos, folder)
+    if sys.platform == "linux":
+        assert "a.json was overwritten in place" in run(crash, folder, expected_code=1)
+    else:
+        assert "all runs gave the same bytes" in run("engine mr chaos wordcount texts", folder)
 
 
 def check_store(folder: Path) -> None:

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 from code_rules import ROOT
-from documented_examples import blocks_of
-from support import QUICK_BUILD, engine, run, run_on_terminal
+from documented_examples import blocks_of, commands_in
+from support import QUICK_BUILD, ci_or_full, engine, run, run_on_terminal
 
 README = ROOT / "README.md"
 MAKE_VARIABLES = "MAKE|MFLAGS|PYTHON|VIRTUAL_ENV|ENGINE_|TEXTS|OUT|WORKERS|MIRROR|RESUME"
@@ -49,13 +49,32 @@ def user_environment() -> dict[str, str]:
 def pattern_of(shown: str) -> str:
     """Return a pattern for output, without what depends on the texts and on the machine."""
     shown = re.sub(r"(?m)^( +[\d,.]+){3}  \w+$", "0 0 0 …", shown)
-    shown = re.sub(r"(The limit is) .*\n.*", r"\1 …", shown)
     pattern = r"\s+".join(map(re.escape, re.sub(r"\d[\d,.]*", "0", shown).split()))
     return re.sub("workers?", "workers?", pattern).replace("0", r"[\d,.]+").replace("…", ".*")
 
 
 def test_readme_is_short() -> None:
     assert len(README.read_text().split()) <= 700
+
+
+def test_figures_are_those_of_the_manual() -> None:
+    section = README.read_text().partition("## Figures")[2].partition("\n## ")[0]
+    figures = re.findall(r"\d[\d,.]*", " ".join(re.findall(r"(?m)^\|[^|]*\|(.*)", section)))
+    assert len(figures) >= 10
+    assert set(figures) <= set(
+        re.findall(r"\d[\d,.]*\b", (ROOT / "docs/benchmarks.md").read_text())
+    )
+
+
+def test_each_name_of_the_labs_is_in_the_source_of_its_part() -> None:
+    """The table of parts leads to a file, or to a package, whose docstring names the lab."""
+    rows = re.findall(r"(?m)^\|[^|]*\| ([\w, ]+) \| (\[.*?\)) \| \[", README.read_text())
+    assert len(rows) >= 10
+    for names, links in rows:
+        paths = [ROOT / path for path in re.findall(r"\]\((.*?)\)", links)]
+        files = [path / "__init__.py" if path.is_dir() else path for path in paths]
+        docstrings = " ".join(file.read_text().split('"""')[1] for file in files)
+        assert set(names.split(", ")) <= set(re.findall(r"\w+", docstrings)), links
 
 
 @pytest.mark.processes
@@ -72,10 +91,12 @@ def test_commands_print_what_is_shown(tmp_path: Path) -> None:
         assert "warning" not in (ran.out + ran.err).lower()
         assert f"load from {tmp_path}/engine/kernels" in ran.out
         for use in uses:
-            command, _, shown = use.removeprefix("$ ").partition("\n")
-            script = f"{setup.splitlines()[-1]}\n{command} 2> errors"
-            code, drawn = run_on_terminal(["bash", "-c", script], **options)
-            assert code == 0, drawn + (tmp_path / "errors").read_text()
-            assert re.fullmatch(pattern_of(shown), drawn.rstrip(), re.DOTALL), drawn
+            for command, shown in commands_in(use.replace("\\\n", "")):
+                command = command.replace("--size 1G", ci_or_full("--size 2M", "--size 1G"))
+                script = f"{setup.splitlines()[-1]}\n{command} 2> errors"
+                code, drawn = run_on_terminal(["bash", "-c", script], **options)
+                finds_a_bug = command.startswith("engine crash")
+                assert code == (1 if finds_a_bug else 0), drawn + (tmp_path / "errors").read_text()
+                assert re.fullmatch(pattern_of(shown), drawn.strip(), re.DOTALL), drawn
     finally:
         shutil.rmtree(tmp_path / ".venv", ignore_errors=True)
