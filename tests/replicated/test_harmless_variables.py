@@ -8,6 +8,8 @@ import pytest
 from engine.replicated.definition import load_class
 from engine.replicated.outside_state import OutsideState
 
+pytestmark = pytest.mark.usefixtures("only_new_modules_watched")
+
 APP = """
 import collections, heapq, itertools, re, threading
 from engine.replicated import command

@@ -25,6 +25,8 @@ from engine.replicated.state_machine import ClassStateMachine
 from engine.replicated.trail import describe_difference
 from engine.shards.group.group_snapshot import read_snapshot
 
+pytestmark = pytest.mark.usefixtures("only_new_modules_watched")
+
 CLASSES = Path(__file__).with_name("example_classes.py")
 SESSION = bytes(16)
 
