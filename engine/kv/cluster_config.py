@@ -125,7 +125,7 @@ def address_overrides(folder: str, replicas: Sequence[ReplicaInfo]) -> list[tupl
 
 
 def _used_ids(folder: str) -> set[int]:
-    """Return the ids of all replicas that have a folder."""
+    """Return the ids of all replicas that have a data folder inside the cluster's `folder`."""
     return {int(name) for name in os.listdir(folder) if name.isdecimal()}
 
 
@@ -395,8 +395,9 @@ def wait_for_old_replicas(folders: Sequence[str]) -> None:
 
 
 def new_cluster(folder: str, replica_count: int) -> list[ReplicaInfo]:
-    """Create the replicas of a new cluster, which exists once `cluster.json` is written. Raises
-    RefusedError if a replica has a log already."""
+    """Create the replica folders and the socket folder of a new cluster, and return the replicas.
+    The cluster exists only once the caller has written `cluster.json`. Raises RefusedError if a
+    replica has a log already, or if `folder` belongs to a store on several hosts."""
     if has_cluster_file(folder):
         raise RefusedError(
             f"{folder} belongs to a store on several hosts: run `engine kv serve --dir FOLDER` "

@@ -177,7 +177,8 @@ class ClusterFile(Record):
 
 
 def parse_hosts(text: str, *, is_one_group: bool = True) -> list[HostAddress]:
-    """Parse `HOST[:PORT],…`. Raises UsageError."""
+    """Parse a comma-separated list of `HOST[:PORT]`. Raises UsageError if it is malformed, if two
+    replicas would share a port, or, with `is_one_group`, if there are too many for one group."""
     addresses = [parse_address(word.strip()) for word in text.split(",")]
     if is_one_group:
         check_addresses(addresses)

@@ -157,7 +157,8 @@ LEASES = 35
 LIMITS = 36
 INFO = 37
 MEMBERS = 38
-"""Op code that lists the members of the group. It is the last of the op codes of reads."""
+"""Op code that reads the members of a container, such as a Redis hash or list. It is the last of
+the op codes of reads."""
 
 OK = 0
 COMPARE_FAILED = 1

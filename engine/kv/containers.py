@@ -58,7 +58,7 @@ ID_BYTES = 8
 ID_MIN, ID_MAX = 1 << 63, (1 << 64) - 2
 PACKED = b"\0"
 PACKED_ROWS_MAX, PACKED_BYTES_MAX = 32, 512
-"""Largest number of rows and size of a container that is stored packed, as one value in its key.
+"""Limits on the rows and the bytes of a container that is stored packed, as one value in its key.
 They are small, since every change of a packed container rewrites all its rows."""
 
 FIRST_POSITION = 1 << 63

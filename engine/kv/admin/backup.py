@@ -71,7 +71,8 @@ class StoreAdminClient(AdminClient):
         return snapshot
 
     def fetch_chunk(self, last: int, offset: int) -> bytes:
-        """Return a chunk of a snapshot; empty at its end."""
+        """Return the chunk at `offset` of the snapshot that ends with log entry `last`; b"" at the
+        end of the snapshot."""
         request = messages.FetchSnapshot(self._next_number(), last, offset)
         chunk: messages.SnapshotChunk = self._request(request)
         return chunk.data
@@ -175,7 +176,7 @@ def _is_intact(path: str) -> bool:
 
 
 def existing_file_error(path: str) -> RefusedError:
-    """Return the error for a backup whose file exists."""
+    """Return the error for a backup that would overwrite the existing file `path`."""
     return RefusedError(
         f"{path} exists already: name a new file, or replace a backup with --force."
     )
@@ -340,9 +341,9 @@ def get_hashes(
 def comparable_hashes(
     endpoints: ClusterEndpoints, timeout: float | None
 ) -> dict[int, messages.Hash | None]:
-    """Return the checksum of each replica by id, or None for one that does not answer. If no two
-    replicas are at the same revision, wait for a follower to catch up, but stop waiting if clients
-    are writing."""
+    """Return the checksum of each replica by id, or None for one that does not answer. Checksums
+    can be compared only at the same revision, so wait briefly until two replicas are at the same
+    one. Stop waiting if clients are writing."""
     hashes: dict[int, messages.Hash | None] = {}
     newest = set()
 

@@ -55,7 +55,8 @@ def is_starting(folder: str, replica: ReplicaInfo) -> bool:
 
 
 def replica_pid(folder: str, client: str) -> int:
-    """Return the pid of the supervisor's replica with this client endpoint, or 0 if none runs."""
+    """Return the pid of the replica that serves the client endpoint `client`, or 0 if the
+    supervisor of `folder` is not running such a replica."""
     import psutil
 
     try:

@@ -126,9 +126,9 @@ class ClusterEndpoints(Record):
         return error
 
     def wait_for_leader(self, seconds: float = ELECTION_SECONDS) -> tuple[AnyReplica, Status]:
-        """Return the leader and its status. If there is none yet, wait as long as an election is
-        possible: while a majority answers, or is running on this machine. Raises ConnectionFailed.
-        """
+        """Return the leader and its status. If there is none yet, wait up to `seconds`, but only
+        while a majority answers or is running on this machine. If `leader_timeout` is set, wait up
+        to that long instead, even without a majority. Raises ConnectionFailed."""
         deadline = Deadline(self.leader_timeout or seconds)
         patience = 1.0
         while True:

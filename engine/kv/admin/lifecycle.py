@@ -112,7 +112,7 @@ class ClusterStart:
 
     def has_leader(self) -> bool:
         """Return whether a replica of this supervisor is the leader. Raises RefusedError or
-        ConnectionFailed if there will be none."""
+        ConnectionFailed if the startup has failed, so that no leader can be expected."""
         supervisor = self._supervisor
         statuses = get_statuses(supervisor.replicas)
         # A process of another supervisor may answer at the same address.

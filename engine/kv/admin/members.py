@@ -34,7 +34,7 @@ Members = dict[int, tuple[str, bool]]
 """Members of a group by ID, each as (peer address, whether it is or will become a voter)."""
 
 CHANGE_SECONDS = 60.0
-"""Default timeout of a change; None waits without limit."""
+"""Default timeout of a membership change."""
 
 
 def add(folder: str, timeout: float | None = CHANGE_SECONDS, *, inherits: int = 0) -> ReplicaInfo:
@@ -82,8 +82,8 @@ def replace(
     """Replace the replica `number`, which may be dead: add a new one, call `on_added`, then remove
     the old one. Return the new replica.
 
-    It takes over the old one's Redis port. Both listen there for a moment, so no connection is
-    refused. Raises EngineError.
+    The new replica takes over the old one's Redis port. Both listen on that port for a moment, so
+    no connection is refused. Raises EngineError.
     """
     old = _find_replica(load_cluster(folder), number)
     replica = add(folder, timeout, inherits=old.port_owner)
@@ -222,7 +222,8 @@ def _leader_status(endpoints: ClusterEndpoints, deadline: _Deadline) -> Status:
 
 
 def _wait_until_caught_up(replica: ReplicaInfo, deadline: _Deadline) -> Status:
-    """Return the status of a new replica once it has applied the entries up to its promotion."""
+    """Wait until a new replica is a voter and has applied all entries up to the one that made it a
+    voter. Return its status."""
     promoted_at = None
     while True:
         status = get_statuses([replica]).get(replica.id)

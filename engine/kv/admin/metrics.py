@@ -231,8 +231,8 @@ def _add_cluster(text: MetricsText, sample: ClusterSample) -> None:
 
 
 def _rows(known: Sequence[tuple[int, Status]], field: str, name: str) -> list[Series]:
-    """Return a series for each replica whose status has the value `name` in its list `field`, which
-    is "figures" or "counters"."""
+    """Return a Prometheus series of the status value `name`, for each replica that reports it.
+    `field` names the list in `Status` that has the value: "figures" or "counters"."""
     return [
         ({"replica": number}, value)
         for number, status in known

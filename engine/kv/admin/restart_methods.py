@@ -34,9 +34,13 @@ def choose_method(
     command: Sequence[str],
     timeout: float | None,
 ) -> Method:
-    """Return a context manager that prepares the restart of a replica, and yields the function that
-    performs it. It uses `command` if one is given, otherwise the replica itself or its supervisor.
-    Nothing happens until it is entered. Raises RefusedError if no way is available."""
+    """Choose how to restart a replica: with `command` if one is given, otherwise by asking the
+    replica to restart itself, or else through its supervisor. Raises RefusedError if none of these
+    is possible.
+
+    Return a context manager. Entering it prepares the restart, and gives the function that performs
+    it.
+    """
     if command:
         return _by_command(command, _variables(replica, status), timeout)
     if STARTED_MS in dict(status.figures):
@@ -57,7 +61,8 @@ class RestartClient(AdminClient):
     """Admin client of one replica, with the requests of `engine.kv.server.restart`."""
 
     def prepare(self) -> None:
-        """Let the replica check the installed code, and reserve its restart for this client."""
+        """Ask the replica to check that the installed code starts, and to reserve its restart for
+        this client."""
         self._run_step(PrepareRestart(self._next_number()))
 
     def restart(self) -> None:

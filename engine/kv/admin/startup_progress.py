@@ -82,7 +82,7 @@ class StartupProgress:
 
     def record(self, replica: ReplicaProgress) -> bool:
         """Update the maxima of one replica's progress numbers, and return whether any has risen.
-        Unlike `update`, this does not reset the time for `is_stuck`."""
+        Unlike `update`, this does not restart the timeout of `is_stuck`."""
         grown = {
             (replica.replica, name): figure
             for name, figure in replica.figures.items()

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from engine.replica.client_messages import Status
 
 SNAPSHOT_FAILURES_MAX = 2
-"""Number of consecutive failed snapshots that causes no warning yet. Replicas that share a disk can
-make each other fail this often."""
+"""A warning is given only if more than this many snapshots have failed in a row. Replicas that
+share a disk can cause a few failures by taking each other's space."""
 SNAPSHOT_OVERDUE_MS_MAX = 30_000
 
 Figures = Mapping[str, int]

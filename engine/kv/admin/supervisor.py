@@ -281,7 +281,8 @@ class ReplicaSupervisor(ChildSupervisor):
             ) from None
 
     def reserve_ports(self, replica: ReplicaInfo) -> None:
-        """Reserve the TCP ports of a replica, unless that is done. Raises EngineError."""
+        """Reserve a replica's TCP ports for Redis clients and HTTP probes, unless they are reserved
+        already. Raises EngineError."""
         if self._redis_address_of is not None and replica.id not in self.redis_addresses:
             self.redis_addresses[replica.id] = self._redis_address_of(replica)
         if self._health_address_of is not None and replica.id not in self.health_addresses:

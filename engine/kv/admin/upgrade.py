@@ -213,8 +213,8 @@ class GroupUpgrade:
         has_advanced: Callable[[Statuses], bool] = lambda _: False,
     ) -> tuple[Statuses, str]:
         """Poll the statuses until all members have caught up and `condition` reports no problem.
-        Return the last statuses, and the problem that remains if the timeout has passed, or else
-        ""."""
+        Return the last statuses and "", or after a timeout the last statuses and the problem that
+        remains."""
         deadline, reported_at = Deadline(self._timeout), monotonic()
         catch_up = CatchUpCheck(self._endpoints.replicas)
         others = {name: CatchUpCheck(one.replicas) for name, one in self._neighbours.items()}
@@ -292,9 +292,9 @@ def _check_members(newest: Status, statuses: Statuses) -> None:
 
 
 def _other_upgrade(statuses: Statuses, reserved: int) -> str:
-    """Return a text if another upgrade has reserved a replica for a restart, otherwise "".
-    `reserved` is the replica that this upgrade has reserved, or 0. Raises RefusedError if both have
-    a reservation, because each would wait for the other."""
+    """Return the reason to wait if another upgrade has reserved a replica for a restart, otherwise
+    "". `reserved` is the replica that this upgrade has reserved, or 0. Raises RefusedError if both
+    upgrades have a reservation, because each would wait for the other."""
     for number, status in statuses.items():
         if number != reserved and dict(status.figures).get(RESTART_PENDING):
             if reserved:

@@ -44,8 +44,8 @@ def method_of(client: object, base: type, name: str) -> Any:
 
 def _is_override(found: Any, name: str) -> bool:
     """Return whether `found` is meant to replace the method `name`, rather than being an unrelated
-    member. It is if it is a mock, or a function that calls a method of that name, has the same
-    parameters, or takes only `*args, **kwargs`."""
+    member. A mock counts as a replacement. So does a function that calls a method of that name, has
+    the same leading parameters, or takes only `*args, **kwargs`."""
     from inspect import Parameter, isfunction, signature, unwrap
 
     if not isfunction(function := getattr(found, "__func__", found)):

@@ -111,7 +111,8 @@ class StoreConnection:
             self.environment.close()
 
     def step(self) -> Nanos | None:
-        """Handle what has arrived, and send what is due. Return the time of the next step."""
+        """Handle the messages that have arrived, and send those that are due, without blocking.
+        Return the time at which to call this again."""
         return self._handle(self.environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX))
 
     def _handle(self, events: list[Event]) -> Nanos | None:

@@ -39,8 +39,8 @@ def wake(*futures: asyncio.Future[None]) -> None:
 
 
 class Waiter(Protocol):
-    """Object that is notified when a request is done, such as an asyncio future. If its `done()` is
-    true earlier, the waiting task was cancelled, and the request is abandoned."""
+    """Object that is notified when a request is done, such as an asyncio future. If its `done()`
+    returns True before that, the waiting task was cancelled, and the request is abandoned."""
 
     def done(self) -> bool: ...
     def set_result(self, result: None, /) -> None: ...
@@ -73,7 +73,8 @@ class LoopConnection(StoreConnection):
         """Futures of the tasks that are waiting for a watch event, so that `close` can wake
         them."""
         self.dropped_watches: deque[StoreWatch] = deque()
-        """Watches to cancel with the next step. Finalizers append to it, in any thread."""
+        """Watches that the program has dropped, and that the connection has yet to cancel.
+        Finalizers append to this queue, in any thread."""
         self._requests: list[tuple[PendingRequest, Waiter]] = []
 
     def attach(self, loop: Loop) -> None:
@@ -107,7 +108,8 @@ class LoopConnection(StoreConnection):
         return request
 
     def schedule_step(self) -> None:
-        """Schedule a step after all requests of this event loop iteration were submitted."""
+        """Make the event loop send the queued requests and handle input soon. It does so after the
+        current iteration, so that all requests of this iteration are sent together."""
         if not self._is_step_scheduled:
             self._is_step_scheduled = True
             self.loop.call_soon(self._run_steps)

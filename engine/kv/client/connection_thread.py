@@ -154,7 +154,8 @@ class ConnectionThread:
             connection.close()
 
     def _iterate(self) -> None:
-        """Begin the new tasks, step the connection, resume all tasks, and wait for input."""
+        """Run one iteration of the thread's loop: begin the new tasks, let the connection send and
+        receive, resume all tasks, and wait for input."""
         connection, environment = self.connection, self.connection.environment
         new_calls = [self._queue.popleft() for _ in range(len(self._queue))]
         self._calls += self._resume(new_calls)[0]

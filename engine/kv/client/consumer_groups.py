@@ -113,8 +113,8 @@ def reconcile(rows: Rows) -> Rows:
     """Make a valid stream out of rows that were read at different moments, while the stream
     changed.
 
-    The stream's head was read first, so everything after the last ID in it is dropped. A consumer
-    group of the result may deliver an entry again, but skips none.
+    The row with the stream's last ID was read first, so all entries after that ID are dropped. A
+    consumer group of the result may deliver an entry again, but skips none.
     """
     last_id = STREAM_HEAD.unpack(rows[b""])[0]
     groups = {

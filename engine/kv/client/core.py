@@ -67,8 +67,8 @@ were resent."""
 FRAME_BYTES = 1 << 19
 FRAME_REQUESTS = 256
 WINDOW_BYTES = 4 << 20
-"""Maximum size of the unanswered requests at one server; further large requests wait. A replica has
-to keep all that it receives in memory, and appends no more than this to its log at once."""
+"""Maximum size of the unanswered requests at one server; further large requests wait. Sending more
+would only fill the replica's memory, since it appends no more than this to its log at once."""
 LARGE_REQUEST_BYTES = 1 << 13
 REQUEST_BYTES_MAX = FRAME_BYTES_MAX - 16
 """Maximum size of one encoded request. No message can carry more, whatever limits the store is
@@ -107,7 +107,7 @@ class ClientCore:
         self._time_requested_at: Nanos | None = None
         self._reconnect_at: Nanos = 0
         self._next_wakeup: Nanos = NEVER
-        """Time of the next step if nothing arrives."""
+        """Time at which `step` must be called again if no input arrives."""
         self.store_is_sharded = False
         """Set when the store rejects requests because it is sharded."""
         self.responded_at: Nanos = 0
@@ -373,7 +373,8 @@ class ClientCore:
         return Ready((), tuple(sends), (), (), wake_at, (), (), ())
 
     def _serve_watches(self) -> None:
-        """Send the status checks and the watches that are due."""
+        """Send the watch requests that are due, and ask the servers for the status of this client's
+        watches. Avoid servers that have stopped answering."""
         registry, cache = self.watch_registry, self.leader_cache
         for server in registry.check(self.now, cache.server, cache.connected):
             self._avoid(server)

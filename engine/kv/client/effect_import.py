@@ -142,7 +142,8 @@ def _size(write: Write) -> int:
 
 
 def _requests(writes: list[Write]) -> Iterator[PreparedRequest]:
-    """Yield requests for writes to one shard. A large write is alone in its request."""
+    """Pack `writes`, which all belong to one shard, into EFFECTS requests of about `PART_BYTES` at
+    most. A larger write gets a request of its own."""
     first = growth = 0
     for position, size in enumerate(map(_size, writes)):
         if growth and growth + size > PART_BYTES:

@@ -18,7 +18,8 @@ _SEARCH_COUNTER = (1 << 46) - 1
 
 
 def search_number(shard: int) -> int:
-    """Return the number of the `GetTime` by which a client searches for the group of a shard."""
+    """Return the request number that marks a `GetTime` message as a search for the group that
+    serves `shard`."""
     return number_for(_SEARCH_COUNTER, shard)
 
 
@@ -69,7 +70,7 @@ class GroupDirectory:
 
     def adopt(self, configuration: ShardConfiguration) -> bool:
         """Switch to a shard configuration if it is newer than the current one, and return whether
-        it was."""
+        it was newer."""
         if self.configuration is None:
             self._greet_all()
         elif configuration.number <= self.configuration.number:
@@ -107,8 +108,8 @@ class GroupDirectory:
 
     def on_groups(self, message: Groups) -> None:
         """Learn the store's identity and its former groups from a `Groups` response. Ignore the
-        response if it names another store, or if its identity cannot be compared and its groups
-        differ from the known configuration."""
+        response if it names another store. If the client or the response has no identity yet,
+        ignore the response unless it lists the groups of the known configuration."""
         current = self.configuration.groups if self.configuration is not None else {}
         if message.store != self._store.identity or not message.store:
             agrees = all(message.endpoints.get(n) == one.clients for n, one in current.items())

@@ -47,7 +47,8 @@ class KeyExport:
         """Number of keys that were exported so far."""
 
     def chunks(self, formatter: Formatter = format_records) -> Iterator[bytes]:
-        """Yield all keys in order, a page at a time."""
+        """Yield the export in chunks of bytes: all keys in order, as `formatter` encodes their
+        records."""
         while True:
             found = self._page.found
             has_containers = any(row.kind != "string" for row in found)

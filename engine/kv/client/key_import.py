@@ -159,8 +159,9 @@ class KeyImport:
 
     def _gets_own_lease(self, record: KeyRecord, lease: _NewLease) -> bool:
         """Return whether a key is written with a private expiry, like a Redis key, instead of an
-        ordinary lease. That is preferred for a lease with a single key, since the number of
-        ordinary leases is limited."""
+        ordinary lease. This is done if the key is alone in a lease that is not granted yet, and the
+        group's format level allows it. The reason is that the number of ordinary leases is limited.
+        """
         return not lease.id and lease.key_count == 1 and self._level(record.key) >= EFFECTS_LEVEL
 
     def _reuse_leases(self, first_records: dict[_NewLease, KeyRecord]) -> None:

@@ -31,9 +31,10 @@ RENEW_INTERVAL: Nanos = 30 * SECOND
 connections open."""
 RETRY_INTERVAL: Nanos = SECOND // 4
 GRACE: Nanos = SECOND
-"""Waiting time before the client switches addresses. The addresses that it was created with get
-this long to answer before it also uses the members' own endpoints. Known members get this long
-before a restored store at their addresses is accepted."""
+"""Time that the client waits before it turns to other replicas or addresses. It waits this long for
+an answer at the addresses that it was created with, before it also uses the members' own endpoints.
+It also waits this long for a known member, before it accepts a restored store at the same
+addresses."""
 WATCHED_GROUPS = 2
 """Number of the groups of a sharded store to which an idle client stays connected."""
 
@@ -158,8 +159,8 @@ class MemberFollower:
             self.known = self.known.with_answer(server, member)
 
     def _learn_keys(self, server: str, keys: str, current: Sequence[str]) -> None:
-        """Trust the replica keys that `server` has listed, and drop the lists that came from
-        servers which are no longer in `current`."""
+        """Trust the public keys of replicas that `server` has sent. If `server` is among the
+        `current` addresses, also forget the keys that came from servers which no longer are."""
         lists = self.known.keys
         if server in current:
             lists = {address: lists[address] for address in lists if address in current}
@@ -184,9 +185,9 @@ class MemberFollower:
     # --- connections ------------------------------------------------------------------------------
 
     def _check_held(self, now: Nanos, passed: list[Event]) -> None:
-        """Reveal to the core each hidden connection whose replica has turned out to be a member. If
-        no member has answered for `GRACE`, accept a restored store at the same addresses instead.
-        """
+        """Pass on to the core each connection that was withheld from it, once its replica has
+        turned out to be a member of the store. If no member has answered for `GRACE`, accept a
+        restored store at the same addresses instead."""
         if len(self._held) < len(self._senders):
             self._held_since = NEVER
         elif now - (since := min(self._held_since, now)) < GRACE:
@@ -216,7 +217,8 @@ class MemberFollower:
         return is_new and ours.issuperset(endpoints.values())
 
     def _update_servers(self, now: Nanos, passed: list[Event]) -> None:
-        """Give the core the current addresses, and end the connections to all others."""
+        """Give the client core the current addresses of the members, and mark the connections to
+        all other addresses for closing. Do nothing in a sharded store."""
         if self._is_sharded:
             return
         servers = [server for server in self._given if server not in self.known.retired]
@@ -248,7 +250,8 @@ class MemberFollower:
             self.due_at = now + RETRY_INTERVAL
 
     def _ask(self, server: str) -> None:
-        """Subscribe to the members at a server, or dial it if there is no connection."""
+        """Ask `server` for its member list and for all later changes of it. Sending this opens a
+        connection if there is none."""
         self._core.contacted.add(server)
         requests: list[Any] = [GetMembers()]
         if server in self._held:

@@ -35,7 +35,8 @@ from engine.kv.messages import LOCAL, READ
 from engine.record import Record
 
 ATTEMPTS = 3
-"""Number of attempts to read a container that start over whenever it changes between two pages."""
+"""Number of attempts to read a container in a consistent state. An attempt fails if the container
+changes between two pages."""
 REPLACEMENTS_MAX = 5
 """Number of further attempts to read a container after `ATTEMPTS`. These tolerate changed members,
 and start over only if the whole container was replaced."""

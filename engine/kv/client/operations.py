@@ -350,7 +350,8 @@ def txn(
 def _check_parts(
     parts: Sequence[object], name: str, is_well_formed: Callable[[object], bool]
 ) -> None:
-    """Raise UsageError unless a transaction can have this list of compares or operations."""
+    """Raise UsageError if `parts`, a list of a transaction's compares or operations, is too long or
+    has a malformed item."""
     if len(parts) > commands.TXN_OPS_MAX:
         raise UsageError(
             f"A transaction has at most {commands.TXN_OPS_MAX} {name} in a list, not {len(parts)}."
@@ -457,13 +458,14 @@ def watch_start(start: bytes, end: bytes | None) -> PreparedRequest:
 
 
 def limits() -> PreparedRequest:
-    """Read the limits; the result has them in the order of `engine.kv.state.limits.Limits`."""
+    """Read the store's limits; the result has their values in the order of the fields of
+    `engine.kv.state.limits.Limits`."""
     return _read(commands.get_limits(), lambda answer, attempts: unwrap(answer, attempts)[1])
 
 
 def old_lock_keys() -> PreparedRequest:
-    """Ask a shard for the keys of all locks that were taken before the store was sharded and may
-    still exist. The result is None if its replica does not know them."""
+    """Ask a shard for the keys of the locks that were taken before the store was sharded, and that
+    may still be held. The result is None if the replica that answers has no such list."""
 
     def decode(answer: Answer, attempts: int) -> tuple[bytes, ...] | None:
         _, _, _, *keys = unwrap(answer, attempts)

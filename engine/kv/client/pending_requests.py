@@ -81,9 +81,9 @@ class PendingRequest:
         self.error: EngineError | None = None
 
     def abandon(self) -> None:
-        """End a request whose caller no longer waits, so that it is never sent from now on. Its
-        session goes to the next write, after which the store refuses any delayed copy of this
-        request."""
+        """End a request whose caller no longer waits, so that it is never sent from now on. The
+        next write reuses its session. Once the store has carried out that write, it refuses any
+        delayed copy of this request."""
         if not self.done:
             self.done = True
             if self.session_key is not None and self.session_key[0]:

@@ -81,8 +81,8 @@ class Batches:
         ]
 
     def decode(self, answers: Sequence[Any]) -> None:
-        """Decode the `answers` to the last batch into `results`. If any of them is an error, raise
-        the first one afterwards."""
+        """Decode the `answers` to the last batch into `results`. If there are errors among them,
+        raise the first error once all answers are decoded."""
         self.results, first = [], None
         for request, (answer, attempts) in zip(self._batch, answers, strict=True):
             try:

@@ -175,11 +175,11 @@ def get_rows(
 def _get_current(
     names: list[bytes], shard_count: Callable[[], int], *, local: bool
 ) -> Steps[list[KeyValue | None]]:
-    """Read keys at one current revision of each shard.
+    """Read the current values of keys, all at the same revision within each shard.
 
-    Some keys are read again at that revision, and such a read still shows a key that has expired
-    but is not deleted yet. If that may have happened, everything is read once more, and the expired
-    key is left out.
+    To achieve that, some keys are read again at an earlier revision. Such a read still shows a key
+    that has expired but is not deleted yet. If that may have happened, all keys are read once more,
+    and the expired key is left out.
     """
     missing_before: dict[bytes, int] = {}
     for _ in range(PASSES_MAX):
@@ -193,8 +193,9 @@ def _get_current(
 
 
 def _has_vanished(row: KeyValue | None, missing: dict[bytes, int]) -> bool:
-    """Return whether a key with a lease must have expired: another read found it missing at a
-    revision not before its last write. `missing` has those revisions by key."""
+    """Return whether the key of `row` must have expired. That is so if it has a lease, and another
+    read has found it missing at or after the revision of its last write. `missing` maps each key
+    that was found missing to the revision of that read."""
     return row is not None and row.lease != 0 and row.modified <= missing.get(row.key, -1)
 
 

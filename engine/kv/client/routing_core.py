@@ -204,7 +204,7 @@ class RoutingCore:
         is used when the configuration arrives on the same connection."""
         self._cores: dict[int, ShardCore] = {}
         self._touched: set[int] = set()
-        """Shards with new input or requests."""
+        """Shards whose cores have new input or requests, and so must run in the next step."""
         self._wake_at: dict[int, Nanos] = {}
         self._wave = Wave()
         self._fan_outs: list[FanOut] = []
@@ -282,9 +282,12 @@ class RoutingCore:
             self._probe = self.plain.submit(READ, info, None, self.now, deduplicate=False)
 
     def _check_undecided(self, probe: PendingRequest) -> None:
-        """Handle the requests that wait to learn whether the store is sharded. They time out at
-        their deadline. Once the probe has a response, the store is not sharded, so they are
-        sent, or refused if they name a revision of a sharded store."""
+        """Handle the requests that are held back until the client knows whether the store is
+        sharded, and fail those whose deadline has passed.
+
+        Only an unsharded store answers the request `probe`. So once it has, send the held requests,
+        or refuse them if they name a revision of a sharded store.
+        """
         undecided, self._undecided = self._undecided, []
         for request in undecided:
             if request.done:  # the caller has given up
@@ -303,7 +306,8 @@ class RoutingCore:
             self._route_watches()
 
     def _route(self, request: PendingRequest) -> None:
-        """Pass a request to the core of its shard, or divide it among all."""
+        """Pass a request to the core of its shard, or send it to all shards if it concerns all of
+        them."""
         assert self.configuration is not None
         shard_count = len(self.configuration.owners)
         try:

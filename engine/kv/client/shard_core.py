@@ -15,7 +15,8 @@ from engine.replica.client_messages import Rejected
 from engine.sansio import SECOND, Nanos
 
 STUCK_AFTER: Nanos = SECOND // 4
-"""Time without a response after which the configuration is read again."""
+"""Time without a response to a shard's requests after which the client reads the shard
+configuration again."""
 REFUSAL_BACKOFF: Nanos = SECOND // 500
 """Base delay before a retry when groups repeatedly refuse a shard's requests, which means that the
 shard is moving. The delay doubles with each further refusal."""
@@ -38,7 +39,7 @@ class ShardCore(ClientCore):
         """Number of "wrong shard" refusals since the last successful response."""
         self._refused_at: Nanos = 0
         self._refusal = ""
-        """Reason of the last refusal of the current group."""
+        """Reason that the current group gave when it last refused a request."""
         self._watch_failed_until: Nanos = 0
         self.search_at: Nanos = 0
         """Earliest time at which the client may again ask all other groups whether they serve this
@@ -50,8 +51,9 @@ class ShardCore(ClientCore):
 
     @property
     def is_stuck(self) -> bool:
-        """Return whether requests have been waiting for a long time, or no replica serves a
-        watch."""
+        """Return whether the shard's group seems not to serve it: a request has waited for
+        `STUCK_AFTER` without any response from the group, or no replica serves the shard's watches.
+        """
         if self.watch_registry.is_unserved or self.now < self._watch_failed_until:
             return True
         return self.now - self.responded_at > STUCK_AFTER and any(

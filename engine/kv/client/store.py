@@ -167,9 +167,9 @@ class Store(Closeable):
         """Write a key and return the new revision. With the `id` of a `lease`, the key is deleted
         when that lease ends.
 
-        With `ttl`, the key is deleted after that many seconds unless it is written again. For that
-        it gets a lease of its own, which is removed when the key is replaced or deleted, and does
-        not count towards the store's limit of leases.
+        With `ttl`, the key is deleted after that many seconds unless it is written again. For that,
+        the key gets a lease of its own, which is removed when the key is replaced or deleted, and
+        does not count towards the store's limit of leases.
         """
         if ttl is None:
             return int(self.run(operations.put(key, value, lease)))
@@ -410,10 +410,10 @@ class Store(Closeable):
         prefix were deleted, if the range has more than 10,000 keys, or if the gap began before a
         `compact` or before the snapshot that the replica has loaded.
 
-        Idle watches cost other requests nothing. One that is not read buffers 16 messages of
-        events, and delays no other. All watches of a client together may have 3,072 messages in
-        flight, and each at least one. So thousands of watches get fewer, larger messages, and fall
-        behind sooner while their event loop is blocked.
+        Idle watches cost other requests nothing. A watch that the program does not read buffers 16
+        messages of events, and delays no other watch. All watches of a client together may have
+        3,072 messages in flight, and each at least one. So if a client has thousands of watches,
+        they get fewer, larger messages, and fall behind sooner while their event loop is blocked.
         """
         begin, last = operations.watched_range(start, end, prefix)
         if after is None:

@@ -107,7 +107,8 @@ transaction."""
 
 
 def format_answers(operations: Sequence[Command], answers: Sequence[Answer]) -> list[object]:
-    """Return the answers to operations in the form that is printed as JSON."""
+    """Convert the `answers` to a transaction's `operations` into the objects that `engine kv txn`
+    prints as JSON."""
     pairs = zip(operations, answers, strict=True)
     return [_format_answer(operation[0], answer) for operation, answer in pairs]
 

@@ -229,9 +229,9 @@ class _Starter:
         return SnapshotMarker(GROUP, 0, 0, config)
 
     def _file_shows_earlier_run(self) -> bool:
-        """Return whether the cluster file proves that this founding member has run before.
-        Membership can change only in a group that has run, and a group runs only after all its
-        founders have started."""
+        """Return whether the cluster file proves that this founding member has run before. It does
+        if it shows a change of membership: that can happen only in a group that has run, and a
+        group runs only after all its founders have started."""
         cluster, own = self._cluster, self._replica
         if not own.later:
             founders = [one for one in cluster.replicas if one.founder and not one.later]

@@ -65,8 +65,8 @@ def running_state(raft: "Raft", request: GetStartState) -> StartState:
 
 
 class FirstStart:
-    """Decides from the replies of the other replicas when one that has no data yet may start, or
-    whether it has lost its data. `others` are their member IDs."""
+    """Decides whether a replica without data may start, or has run before and lost its data. It
+    goes by the replies of the other replicas, whose member IDs are `others`."""
 
     def __init__(self, others: Collection[int], stage: str, *, is_founder: bool) -> None:
         self.stage = stage

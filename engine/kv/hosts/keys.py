@@ -96,7 +96,8 @@ def update_allowed(cluster: ClusterFile) -> bool:
 
 
 def _updated_text(cluster: ClusterFile, path: str) -> str:
-    """Return the list of allowed keys for a cluster file; "" if the list is up to date."""
+    """Return the new text of the list of allowed keys at `path`, with the replicas of `cluster`; ""
+    if the list is already up to date."""
     lines = keyring.read_public(path).splitlines()
     kept = [line for line in lines if not _REPLICA_LINE.fullmatch(line)]
     listed = {word for line in kept for word in keyring.entry_text(line).split(" ")[1:2]}

@@ -94,8 +94,8 @@ def prepare_start(
     config: ReplicaConfig,
     witness: Witness | None = None,
 ) -> bool:
-    """Wait for the other replicas if this is the first start. Return False if a signal has ended
-    the wait. Raises EngineError."""
+    """If the replica has never run, wait until the other replicas confirm that, and create its log.
+    Return whether it may start: False if a signal has ended the wait. Raises EngineError."""
     if replica.group is not None:
         check_data(current_file(), replica)
     if not needs_first_start(config, replica):

@@ -34,7 +34,7 @@ class ChildCommand(Closeable):
         self.code: int | None = None
         """The exit code, negative for a signal, once the process has ended."""
         self.stopped_by = 0
-        """The signal that has stopped it, 0 while it runs."""
+        """The signal that has stopped the process, as Ctrl-Z does; 0 while it is not stopped."""
         self._request_kill = guard_before_exec()
         start_fd, self._start_pipe = os.pipe()
         self._failure_pipe, failure_fd = os.pipe()
@@ -143,7 +143,8 @@ class Terminal(OpenFile):
             return 0
 
     def give(self, group: int) -> bool:
-        """Put a process group into the foreground, even from the background."""
+        """Make a process group the terminal's foreground group, and return whether that succeeded.
+        It works even if this process is in the background."""
         # Otherwise the system would stop a background process for trying.
         mask_before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
         try:

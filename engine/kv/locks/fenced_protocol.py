@@ -80,7 +80,8 @@ class AwaitDeletion(Record):
 
 
 class AnyStore(Protocol):
-    """Part of `Store` and `AsyncStore` that needs no I/O."""
+    """The attributes that `LockProtocol` reads from a `Store` or an `AsyncStore`, which need no
+    I/O."""
 
     @property
     def is_sharded(self) -> object: ...

@@ -148,7 +148,7 @@ class LockedCommand:
         return command.code if command.code >= 0 else 128 - command.code
 
     def _run_once(self) -> None:
-        """Wait for the next event, and handle it."""
+        """Wait for a signal, the result of a lease renewal or a timeout, and handle it."""
         ready = self._signals.wait((self._renewer.fd,), self._wait_seconds())
         if self._renewer.fd in ready:
             self._renewer.clear()
@@ -170,7 +170,8 @@ class LockedCommand:
 
     @property
     def _paused(self) -> bool:
-        """Return whether the command is stopped until the lease has been renewed."""
+        """Return whether the command is stopped, and is waiting for a renewal of the lease before
+        it may continue."""
         return bool(self._continue_after and self._command.stopped_by)
 
     def _wait_seconds(self) -> float | None:

@@ -36,26 +36,26 @@ DEFAULT_QUOTA = Limits().state_bytes
 """Default of `Limits.state_bytes`. While the limit has this value, it counts as not set, and the
 flag `--quota` applies instead."""
 HISTORY_SHARE = 1 / 20
-"""Fraction of a replica's memory that the event history may always use. It may also use the memory
-that is meant for data but still free."""
+"""Fraction of a replica's memory that the event history may always use. In addition, the history
+may use any memory that is set aside for data but still free."""
 HISTORY_DISK_SHARE = 1 / 8
-"""Size that the event history may always have, as a fraction of the amount of data that the disk
-can hold. It may also use half of the part of that amount that is still free."""
+"""Fraction of the disk's capacity for data that the event history may always use. In addition, the
+history may use half of the capacity that the data leaves free."""
 HISTORY_DISK_MIN = 2 << 20
 GROWTH_MAX = 64
 """Upper bound on the bytes of memory that one byte of a write request can add to the data."""
 CREDIT_BYTES = 1 << 14
-"""Bytes of requests that the leader admits before it computes the memory usage again, for every
-`CREDIT_SHARDS` shards. The amount grows with each computation, and is reset by the periodic check.
-"""
+"""Bytes of write requests that the leader admits before it computes the memory usage again. This is
+the base amount: it is multiplied for groups with `CREDIT_SHARDS` shards or more, and grows with
+each computation until the periodic check resets it."""
 CREDIT_SHARDS = 16
 CHECK_INTERVAL: Nanos = SECOND // 10
 CHECK_SHARDS = 256
-"""For every this many shards, the periodic check of the quota waits one more `CHECK_INTERVAL`,
-since its cost grows with the shards."""
+"""Number of shards that lengthens the pause between two checks of the quota by one
+`CHECK_INTERVAL`. A check takes longer the more shards there are."""
 RELIEF_PERCENT = 75
-"""After a warning about the quota, the log reports it as fine again only when its use falls below
-this percentage."""
+"""After a warning about the quota, the replica logs that all is well again only when less than this
+percentage of the quota is in use."""
 _NO_SPACE = msgpack.packb((commands.TOO_LARGE, "space"))
 
 Frames = list[tuple[Link, bytes]]
@@ -251,7 +251,8 @@ class Admission:
         return QuotaFigures(quota, used, int(by_memory), int(is_full), int(by_disk))
 
     def check(self, now: Nanos) -> None:
-        """Measure and report the memory and the disk, and log changes. Raises MemoryError."""
+        """Measure this replica's memory and disk space, report them to the other members, and log
+        changes of the quota's state. Raises MemoryError if the memory is running out."""
         handler, raft = self._handler, self._handler.replica.raft
         if self.disk.is_active:
             self._check_disk(now)

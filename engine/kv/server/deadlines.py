@@ -157,7 +157,8 @@ class Deadlines:
         return [self._handler.make_proposal(body, self._on_result, None)]
 
     def _requests(self, passed: int) -> dict[int, list[commands.Command]]:
-        """Return the requests that end the leases up to a Unix time, by shard."""
+        """Return, by shard, the requests that end the leases whose Unix deadline is not after
+        `passed`."""
         served = self._handler.served_machines()
         by_shard: dict[int, list[commands.Command]] = {}
         if all(machine.level >= EXPIRY_LEVEL for machine in served.values()):

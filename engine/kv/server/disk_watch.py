@@ -90,8 +90,9 @@ class DiskWatch:
         return self._measure is not None
 
     def check(self, free: int, now: Nanos) -> bool:
-        """Measure the space if that is due, or if the `free` space of the disk has changed much.
-        Return whether the capacity has changed."""
+        """Measure this replica's disk space if a measurement is due, or if the `free` space of the
+        disk has changed much. Return whether the amount of data that the replica can hold has
+        changed."""
         space, replicas = self.share
         is_due = now >= self._measure_at or abs(free - self._measured_free) > space // TOLERANCE
         if self._measure is None or not is_due:

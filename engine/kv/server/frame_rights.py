@@ -32,7 +32,8 @@ CLIENT_OPERATIONS = _mask(CLIENT)
 skip the check of rights."""
 CONTROLLER_OPERATIONS = _mask(READER) & ~(1 << commands.TXN)
 """Bit mask of the op codes that skip the check of rights at the shard controller: only reads. TXN
-is left out, because even a read-only transaction must be stripped of its session."""
+is left out, because a transaction is sent as a write. Even a read-only one must have its session
+removed, so that it adds nothing to the session table."""
 
 
 class Verdict(Record):
@@ -80,7 +81,8 @@ def _check_frame(role: str, mode: object, frame: bytes, read_only_reason: str) -
 
 
 def _refusal(role: str, command: object, *, is_write: bool) -> str:
-    """Return why a command is refused, or ""."""
+    """Return why `role` may not send `command` in a frame of writes (`is_write`) or of reads; "" if
+    it may."""
     ops = list(_op_codes(command))
     for op in ops:
         if op not in OPERATION_NAMES:

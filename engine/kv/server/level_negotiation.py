@@ -25,7 +25,7 @@ from engine.wire.codec import register_message
 
 PAUSE_MIN: Nanos = SECOND // 20
 PAUSE_MAX: Nanos = SECOND
-"""Pauses between the queries to a member that does not answer."""
+"""Shortest and longest pause between two queries to a member that does not answer."""
 UNANSWERED_MAX = 10
 """Number of unanswered queries after which the leader logs a warning about a new member that gets
 no data, because it has not confirmed the format level."""

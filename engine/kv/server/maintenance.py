@@ -83,7 +83,8 @@ class Maintenance:
 
     @property
     def busy(self) -> bool:
-        """Return whether there is a step to do without waiting for anything."""
+        """Return whether `pop_answers` has work to continue right now: a requested hash of all
+        keys."""
         return bool(self._hash_requests)
 
     def handle_request(self, link: Link, request: object) -> None:
@@ -186,7 +187,8 @@ class Maintenance:
             self._current_requests, self._snapshot_requests = self._snapshot_requests, {}
 
     def _start_stream(self) -> None:
-        """Answer the oldest request with a snapshot that needs no disk space; the others wait."""
+        """Answer the oldest request for a snapshot with a `SnapshotStream`, which needs no disk
+        space. The other requests keep waiting."""
         replica = self._handler.replica
         if (started := replica.taker.stream()) is not None:
             (last, term, parts), link = started, next(iter(self._snapshot_requests))

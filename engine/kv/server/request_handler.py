@@ -94,9 +94,9 @@ from engine.storage.entries import COMMAND, Entry
 from engine.wire.key_roles import ReaderLink
 
 EXPIRY_INTERVAL: Nanos = SECOND // 20
-"""Interval between entries that only expire leases."""
+"""Interval between the log entries that the leader appends only to make leases expire."""
 EXPIRY_BACKLOG_INTERVAL: Nanos = SECOND // 200
-"""Interval between entries that only expire leases, while more keys have expired than one entry can
+"""Interval that replaces `EXPIRY_INTERVAL` while more keys have expired than one log entry can
 delete."""
 CLOCK_INTERVAL: Nanos = SECOND // 2
 """Longest time without a log entry while leases exist. A new leader continues the store's clock
@@ -115,11 +115,12 @@ SHARD_MOVED = "the shard has moved"
 NO_LEADER = "this replica has no leader"
 BEHIND_WITH_FULL_DISK = "this replica is behind the others, since its disk is full"
 ANSWER_BYTES_MAX = FRAME_BYTES_MAX
-"""Limit of the answers in one message; the transport does not accept much more."""
+"""Maximum total size of the answers in one message. The transport does not accept much larger
+messages."""
 
 ITERATION_ANSWER_BYTES = 2 << 20
-"""Limit of the answers to reads in one loop iteration; the last answer may exceed it. Copying large
-values takes long, and the replica must continue to send heartbeats."""
+"""Limit on the total size of the answers to reads in one loop iteration; the last answer may exceed
+it. Copying large values takes long, and the replica must continue to send heartbeats."""
 
 Frames = list[tuple[Link, bytes]]
 
@@ -363,7 +364,9 @@ class KvRequestHandler(RequestHandler):
         return raft_events
 
     def _recover_disks(self, now: Nanos) -> list[Any]:
-        """Announce this member, or replace another one, after a disk was lost."""
+        """Run `DiskRecovery`: announce this member to the others if the group may not know it. On
+        the leader, return the membership change that replaces a member which has lost its disk, if
+        one is due."""
         raft = self.replica.raft
         for link, message in self.disk_recovery.announcements(raft, now):
             self.send(link, message)
@@ -373,7 +376,8 @@ class KvRequestHandler(RequestHandler):
         return [ChangeMembers(self.add_callback(self._on_replacement_result, None), members)]
 
     def _on_replacement_result(self, answer: Any, _: None) -> None:
-        """Ignore the result: the change is requested again until it is done."""
+        """Ignore the result of a membership change that replaces a member which has lost its disk.
+        The change is requested again until it succeeds."""
 
     @property
     def has_responses(self) -> bool:

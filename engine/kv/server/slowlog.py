@@ -142,7 +142,8 @@ class SlowLog:
         self.read_round, self.reads = InFlight(self.reads, self.now), Arrivals()
 
     def on_entry_progress(self, index: int, synced_index: int) -> None:
-        """Record the index of the entry in flight, and when it is on this replica's disk."""
+        """Record the `index` of the log entry in flight. Once `synced_index` has reached it, also
+        record the time, as that at which the entry was on this replica's disk."""
         entry = self.entry
         entry.index = index
         if not entry.synced_at and synced_index >= index:

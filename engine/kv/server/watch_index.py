@@ -109,8 +109,8 @@ class WatchIndex:
         """Distinct lengths of the prefixes under which watched ranges are stored, sorted. A changed
         key is looked up once for each length."""
         self.abandoned_at = 0
-        """Set when this index is replaced, because events were compacted before they were
-        dispatched: the revision up to which its watches had received all events."""
+        """Revision up to which the watches in this index had received all events when the index was
+        replaced. An index is replaced if events are compacted before they were dispatched."""
 
     def __bool__(self) -> bool:
         return bool(self.keys or self._ranges)
@@ -201,7 +201,7 @@ class RecentChanges:
     be searched for."""
 
     def __init__(self, since: int, events: Sequence[HistoryEvent]) -> None:
-        """Create the table from all events after a revision."""
+        """Create the table from `events`, which must be all events after the revision `since`."""
         self.known_after = since
         """Changes up to this revision are unknown."""
         self._older: dict[bytes, int] = {}

@@ -56,8 +56,8 @@ PENDING_MAX = 1 << 16
 STEPS_MAX = 8_000
 """Budget for the work on watches in one iteration of the event loop, in steps of about 0.1 µs."""
 LAST_ITERATIONS_MAX = 128
-"""Maximum amount of pending work, in budgets of one loop iteration, that `last_reports` finishes
-before it sends the final progress reports."""
+"""Limit on the pending work that `last_reports` finishes before it sends the final progress
+reports, as a multiple of the work of one loop iteration (`STEPS_MAX`)."""
 EVENT_STEPS, START_STEPS, NOTIFY_STEPS, REMOVE_STEPS = 2, 20, 100, 5
 """Costs that are charged to the budget `STEPS_MAX`: for dispatching or examining an event, starting
 a watch, sending a message, and removing a watch."""
@@ -71,8 +71,8 @@ REPORTS_PER_HISTORY = 4
 """Number of progress reports that a client is sent in the time in which new events replace the
 whole event history. They keep the position of a quiet watch ahead of compaction."""
 REPORT_REVISIONS_MIN = 64
-"""Minimum number of revisions between two rounds of progress reports, for each client beyond the
-first. With many clients, reports thus become rarer."""
+"""Number of revisions that each client beyond the first adds to the minimum distance between two
+rounds of progress reports. With many clients, reports thus become rarer."""
 
 WatchMessage: TypeAlias = WatchEvents | WatchProgress
 WireEvent: TypeAlias = tuple[int, bytes, bool, bytes, int, int]
@@ -286,7 +286,8 @@ class Watchers:
         self._pending_events += 1
 
     def _reset_index(self) -> None:
-        """Reset the index to the current revision; it holds no watches."""
+        """Skip ahead to the current revision without dispatching events, and forget the recent
+        changes. Call this only while no watch is in the index."""
         self._dispatched_revision = self._state_machine.revision
         self._recent_changes = RecentChanges(self._dispatched_revision, ())
 
@@ -401,8 +402,9 @@ class Watchers:
         return True
 
     def _read_history(self, watch: Watcher) -> WatchEvents | None:
-        """Read the events of a watch from the history and advance it; returns None if there are
-        none."""
+        """Read a watch's next events from the history, advance the watch, and return the message
+        with those events; None if there are none. If the events are compacted or too large, return
+        the message that cancels the watch."""
         state = self._state_machine
         self._steps_left -= EVENT_STEPS * min(state.revision - watch.after, RECENT_KEYS_MIN)
         try:
@@ -475,7 +477,8 @@ class Watchers:
         return WatchEvents(0, number, previous_revision, after, 0, events)
 
     def _cancel_compacted(self, watch: Watcher, revision: int) -> WatchEvents:
-        """Cancel a watch whose events are compacted."""
+        """Cancel a watch whose events up to `revision` are no longer available, and return the
+        message that tells its client."""
         self._remove(watch.client, watch.number)
         return WatchEvents(0, watch.number, watch.notified, revision, revision, ())
 

@@ -102,7 +102,8 @@ class EventHistory:
         self.compacted = max(self.compacted, revision)
 
     def _cut(self, cut: int) -> None:
-        """Drop the events before a position, and the rest of the last dropped revision."""
+        """Drop the events before the position `cut`. If that splits a revision, drop the rest of
+        that revision too."""
         events, head = self.events, self.head
         revision = events[cut - 1][0]
         while cut < len(events) and events[cut][0] == revision:
@@ -153,7 +154,7 @@ class EventHistory:
         self.extend(events)
 
     def extend(self, events: Iterable[HistoryEvent]) -> None:
-        """Add events of a snapshot."""
+        """Append events that were read from a snapshot."""
         added = list(events)
         self.events += added
         self.bytes += sum([len(key) + len(record) for _, _, key, record in added])

@@ -195,8 +195,9 @@ class KeyTable:
                 snapshot.preserve(key, old)
 
     def overwrite_hook(self, revision: int) -> Callable[[bytes, bytes | None], None]:
-        """Return a faster variant of `preserve`, which the kernel for puts calls. It may be used
-        only if the key stays in the table, with a record modified after `revision`."""
+        """Return a function that saves a key's old record for running snapshots, like `preserve`
+        but faster. The kernel for puts calls it. It may be used only if the key stays in the table,
+        with a record modified after `revision`."""
         for snapshot in self.snapshots:
             snapshot.revision = min(snapshot.revision, revision)
         return self._preserve_overwritten

@@ -63,7 +63,8 @@ set would take more memory than the rest of the lease."""
 
 
 class LeaseEntry(Record):
-    """Lease with its deadline after the last keep-alive."""
+    """One lease: its id, its ttl in milliseconds, and the replicated time at which it ends unless
+    it is renewed."""
 
     id: int
     ttl: int
@@ -75,7 +76,8 @@ class LeaseEntry(Record):
 
 
 def unpack_lease(number: int, row: int) -> LeaseEntry:
-    """Decode a value of `LeaseTable.rows`."""
+    """Return the lease with the id `number`, given the integer `row` in which `LeaseTable` packs
+    its deadline and ttl."""
     return LeaseEntry(number, row & _TTL, row >> _TTL_BITS)
 
 
@@ -114,9 +116,9 @@ class LeaseTable:
         """Deadline and TTL of each lease by id, packed in one integer. The lowest `_TTL_BITS` bits
         are the TTL."""
         self.released: dict[int, int] = {}
-        """The most recently released leases, the oldest first, encoded as in `rows`. A lease that
-        was created for a key's ttl is released when it loses its last key, but its id stays usable
-        for a while."""
+        """Leases that were created for a key's ttl and have recently lost their last key, the
+        oldest first. They are no longer listed or counted, but are remembered because a program may
+        still use their ids. Each id maps to the lease's deadline and ttl, packed in one integer."""
         self.greatest_id = 0
         """Largest id that was ever used, except for those that clients have granted in all shards
         of a sharded store."""
@@ -183,7 +185,7 @@ class LeaseTable:
 
     def get_active(self, lease: int, time: Nanos) -> LeaseEntry | None:
         """Return a lease if its deadline is after `time`, otherwise None. This also finds a lease
-        in `released`."""
+        that has lost its last key and is only remembered (see `released`)."""
         row = self.rows.get(lease) or self.released.get(lease)
         return unpack_lease(lease, row) if row is not None and row >> _TTL_BITS > time else None
 
@@ -291,17 +293,19 @@ class LeaseTable:
             self._ending_keys.pop(lease, None)
 
     def release(self, lease: int) -> None:
-        """Move a lease that has no keys to `released`, from where `bring_back` can restore it if
-        its id is used again."""
+        """Stop listing and counting a lease that has lost its last key, but remember it in
+        `released`. `bring_back` can restore it if a program uses its id again."""
         self.released[lease] = self.rows[lease]
         self.drop_if_empty(lease)
 
     def bring_back(self, lease: int) -> None:
-        """Move a lease from `released` back among the active leases, with its old deadline."""
+        """Make a lease active again, with its old deadline, after it had lost its last key and was
+        only remembered in `released`."""
         self._insert(*unpack_lease(lease, self.released.pop(lease)))
 
     def trim_released(self, count_max: int) -> None:
-        """If `released` has more than `count_max` leases, keep only the newest `count_max // 2`."""
+        """Limit the number of leases that are remembered after they have lost their last key: if
+        there are more than `count_max`, keep only the newest `count_max // 2`."""
         count = len(self.released)
         if count > count_max:
             self.released = dict(islice(self.released.items(), count - count_max // 2, None))
@@ -343,12 +347,13 @@ class LeaseTable:
         self.extend(leases)
 
     def extend(self, leases: Iterable[LeaseEntry]) -> None:
-        """Add leases of a snapshot."""
+        """Add leases that were read from a snapshot."""
         for lease in leases:
             self._insert(*lease)
 
     def extend_released(self, leases: Iterable[LeaseEntry]) -> None:
-        """Add leases that were read from a snapshot to `released`."""
+        """Add a snapshot's leases that have lost their last key, and are only remembered, to
+        `released`."""
         for lease, ttl, deadline in leases:
             self.released[lease] = deadline << _TTL_BITS | ttl
 

@@ -93,7 +93,8 @@ class RowTable(KeyTable):
         the search for due deadlines."""
 
     def on_loaded(self) -> None:
-        """Update the attributes, after rows were loaded."""
+        """Recompute the attributes that are derived from the rows, such as `passed_at`, after rows
+        were loaded into the table."""
         self._find_garbage()
         self.passed_at, self._earliest_at = int.from_bytes(self.records.get(PASSED) or b""), 0
 
@@ -205,7 +206,8 @@ class RowTable(KeyTable):
         return bool(first) and self._earliest_at <= at
 
     def check(self, containers: Iterable[bytes], leases: Iterable[int]) -> None:
-        """Assert that all rows belong to these containers and leases, or to garbage."""
+        """Assert that every row belongs to one of these `containers` or `leases`, or to a deleted
+        container whose rows are yet to be removed."""
         garbage = {key[1:] for key in self._keys_of(GARBAGE)}
         assert self.has_garbage == bool(garbage), "garbage is not noticed"
         used = {key[:ID_BYTES] for key in self.records.keys(self.records.bisect(FIRST_CONTAINER))}

@@ -127,12 +127,12 @@ class SessionTable:
         self.extend(rows)
 
     def copy_sessions(self, other: SessionTable) -> None:
-        """Take over the sessions of another table."""
+        """Replace all sessions by copies of those in `other`."""
         self.horizon, self.bytes = other.horizon, other.bytes
         self.rows, self.sweep_order = other.rows.copy(), other.sweep_order.copy()
 
     def extend(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
-        """Add rows of a snapshot."""
+        """Add sessions that were read from a snapshot, each as (session id, encoded row)."""
         added = dict(rows)
         self.rows |= added
         self.sweep_order.extend(added)

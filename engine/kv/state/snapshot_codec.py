@@ -46,7 +46,8 @@ HEAD, LEASES, SESSIONS, HISTORY, KEYS, END = range(1, 7)
 ROWS, RELEASED = 9, 10  # 7 and 8 are those of `engine.kv.class_data`
 _ORDER = (0, HEAD, LEASES, RELEASED, SESSIONS, HISTORY, KEYS, ROWS, END)
 CHUNK_BYTES = 1 << 17
-"""Size at which a chunk is complete; only a chunk with a long value is much larger."""
+"""Size at which a snapshot chunk is ended and the next one begins. Only a chunk with a long value
+is much larger."""
 _ROWS = 1024
 """Maximum number of leases, sessions or events in one chunk of a snapshot."""
 

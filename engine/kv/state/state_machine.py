@@ -144,7 +144,8 @@ class KvStateMachine(StoreState):
         )
 
     def _join_answers(self, message: tuple[Any, ...], packed: list[bytes]) -> bytes:
-        """Return the answer frame made of encoded answers."""
+        """Join the encoded answers in `packed` into the frame that answers the request frame
+        `message`."""
         header: bytes = self._packer.pack_array_header(len(message))
         return b"".join((header, self._pack(message[0]), *packed))
 

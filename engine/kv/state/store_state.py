@@ -186,7 +186,8 @@ class StoreState:
 
     def leave_lease(self, key: bytes, lease: int) -> None:
         """Detach a key from its lease. If the lease was created only for a key's expiry, and now
-        has no keys, remove it too."""
+        has no keys, remove the lease too. From format level 5 on, such a lease is remembered in
+        `LeaseTable.released` if it has not ended yet."""
         self.leases.detach(lease, key)
         if self.expired_keys.is_started:
             self.expired_keys.discard(key)
@@ -291,7 +292,8 @@ class StoreState:
 
     @property
     def size(self) -> int:
-        """Return the size that `Limits.state_bytes` limits."""
+        """Return the size that counts against the quota (`Limits.state_bytes`): the bytes of all
+        keys, records, container rows and sessions."""
         tables = self.key_table.records.total_bytes + self.row_table.records.total_bytes
         return tables + self.sessions.bytes
 

@@ -17,7 +17,8 @@ from engine.kv.state.store_state import Arguments, StoreState
 from engine.kv.state.writes import TXN_WRITE_HANDLERS
 
 READ_OPERATIONS = reads.READ_HANDLERS | {commands.RANGE: reads.key_range}
-"""Handlers of reads; a transaction cannot read at an earlier revision."""
+"""Handlers of the reads inside a transaction, by op code. RANGE has a handler of its own here,
+since a transaction cannot read at an earlier revision."""
 _RANGE_OPERATIONS = commands.operations_with("start")
 _LEASE_POSITIONS = commands.operations_with("lease")
 COMPARISONS = {commands.EQUAL: eq, commands.NOT_EQUAL: ne, commands.LESS: lt, commands.GREATER: gt}
@@ -89,8 +90,9 @@ def compare_holds(state: StoreState, compare: Command) -> bool:
 
 
 def reject_reason(state: StoreState, branch: Sequence[Command]) -> Answer | None:
-    """Return the answer of the first operation that is rejected, or None. Space that the
-    transaction frees is not taken into account."""
+    """Check the operations in a branch of a transaction before any is carried out. Return the error
+    answer of the first one that would fail, or None. Space that the transaction frees is not taken
+    into account."""
     reserved = 0
     new_keys: Counter[int] = Counter()
     for command in branch:

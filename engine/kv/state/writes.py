@@ -94,7 +94,7 @@ def put(state: StoreState, arguments: Arguments) -> Answer:
 
 
 def apply_put(state: StoreState, revision: int, arguments: Arguments) -> Answer:
-    """Carry out a put that was not rejected."""
+    """Carry out a put that has passed the checks of `reject_reason`."""
     key, value, lease = arguments
     if lease == commands.KEEP_LEASE:
         lease = state.key_table.head(key).lease
@@ -128,7 +128,7 @@ def append(state: StoreState, arguments: Arguments) -> Answer:
 
 
 def apply_append(state: StoreState, revision: int, arguments: Arguments) -> Answer:
-    """Carry out an append that was not rejected."""
+    """Carry out an append that has passed the checks of `wrong_kind` and `reject_reason`."""
     key, value = arguments
     joined = (state.key_table.value(key) or b"") + value
     version = state.put(revision, key, joined, state.key_table.head(key).lease)
@@ -157,7 +157,7 @@ def delete_range(state: StoreState, arguments: Arguments) -> Answer:
 
 
 def apply_delete_range(state: StoreState, revision: int, arguments: Arguments) -> Answer:
-    """Carry out a range deletion that was not rejected."""
+    """Carry out a range deletion that has passed the check of `range_reject_reason`."""
     live = LiveRange(state, *arguments)
     keys = list(live.keys(live.count))
     for key in keys:
@@ -169,7 +169,8 @@ def apply_delete_range(state: StoreState, revision: int, arguments: Arguments) -
 
 
 def compare_failed(state: StoreState, key: bytes) -> Answer:
-    """Return the answer for a compare that failed."""
+    """Return the COMPARE_FAILED answer to a conditional write of `key`, with the key's current
+    revision and version."""
     head = state.key_table.head(key)
     return commands.COMPARE_FAILED, state.revision, head.mod, head.version
 

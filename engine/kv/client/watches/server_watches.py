@@ -59,7 +59,8 @@ class ServerWatches:
         self.unanswered: int | None = None
         """Number of the `GetWatchStatus` request whose response is awaited, or None."""
         self.is_silent = False
-        """Set if nothing has arrived since the last status request."""
+        """Set if nothing has arrived from this server since the client last asked for the status of
+        its watches."""
         self.unconfirmed = 0
         """Number of watch requests that were sent to the server and may still be waiting in a
         queue."""
@@ -94,8 +95,8 @@ class ServerWatches:
             self._budget.granted += row[1]
 
     def count_message(self, number: int, after: int) -> bool:
-        """Record an event message of the watch `number` that reaches to the revision `after`.
-        Return whether it has used up the watch's credit."""
+        """Record that the server has sent the watch `number` a message with its events up to the
+        revision `after`. Return whether the server may now send that watch no further messages."""
         # This message was sent before the status response, and so before the server saw our later
         # change of the watch.
         if number in self._replaced:

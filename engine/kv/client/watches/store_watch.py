@@ -89,8 +89,8 @@ class StoreWatch:
         core.unrouted_watches.add(self._route)
 
     def _route(self, core: RoutingCore) -> None:
-        """Restart the watch in each of its shards if the store has turned out to be sharded. If it
-        is not, fail a watch whose revision is that of a sharded store."""
+        """Restart the watch in each of its shards if the store has turned out to be sharded. If the
+        store is not sharded, fail a watch that was to start at a revision of a sharded store."""
         try:
             if self._plain is None:
                 if core.configuration is None:
@@ -151,8 +151,9 @@ class StoreWatch:
         return self._ready.next_event()
 
     def poll(self, core: RoutingCore) -> bool:
-        """Return whether there is an event. Raises Compacted, and UsageError for a revision that
-        the store cannot have."""
+        """Return whether `next_event` has an event to return. Raises Compacted if events that the
+        watch needs were discarded, and UsageError if it was to start at a revision that this store
+        cannot have."""
         if self._ready is not None and self._ready.has_events:
             return True
         if self._plain is not None and core.plain.watch_registry.poll(self._plain):

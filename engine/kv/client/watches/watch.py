@@ -12,7 +12,8 @@ from engine.kv.state.event_history import Compacted
 from engine.record import Record
 
 CREDIT = 16
-"""Number of messages that a watch accepts before the program has to read their events."""
+"""Number of event messages that a watch buffers. It receives no more until the program has read
+their events."""
 
 
 class Event(Record):
@@ -88,8 +89,8 @@ class WatchState:
         return event
 
     def follow(self, progress: Progress | None) -> None:
-        """Let the watch's position advance with the reports in `progress` from now on, or with None
-        with no reports. The position reached so far is kept."""
+        """Let the watch's position advance with the server's progress reports in `progress` from
+        now on. With None, stop following reports. The position reached so far is kept."""
         if self.position > self.request.after:
             self.request = self.request._replace(after=self.position)
         self.progress = progress

@@ -195,7 +195,8 @@ class AsyncWatchStream(AsyncGenerator[Event, None]):
                 timer.cancel()
 
     def _check_open(self) -> bool:
-        """Return whether the watch was not closed. Raises the error that has ended it."""
+        """Return False if the program has closed the watch, and True if it is still running. If an
+        error has ended the watch, raise that error."""
         self._check_loop()
         if self._is_closed:
             return False

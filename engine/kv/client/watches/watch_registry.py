@@ -55,7 +55,7 @@ class WatchRegistry:
     def __init__(self, new_number: Callable[[], int]) -> None:
         self._new_number = new_number
         self.due_at: Nanos = NEVER
-        """Time at which there is something to send."""
+        """Time at which the registry next has messages to send."""
         self.is_unserved = False
         """Set while watches wait for a connection to any server."""
         self.outage_since: Nanos | None = None
@@ -221,7 +221,9 @@ class WatchRegistry:
         return True
 
     def on_link_change(self, server: str, connected: bool) -> None:
-        """Send the watches of a server that has disconnected to another one."""
+        """Handle a connection that has closed or opened. If it has closed, move its server's
+        watches to another server. If it has opened, send the watches that were waiting for a
+        server."""
         if not connected and server in self._servers:
             self._on_lost([*self._servers[server].rows])
         elif connected and self.is_unserved:
@@ -242,9 +244,9 @@ class WatchRegistry:
         """Request the watch status from each server if a check is due. Return the servers that have
         sent nothing since the last request.
 
-        The watches on those servers are restarted. So are watches on any server other than
-        `preferred`, while that one is connected, and watches that hold more than their share of the
-        credit.
+        The watches on those silent servers are restarted. While `preferred` is connected, so are
+        the watches on all other servers. If the `CreditBudget` is overdrawn, so are the watches
+        that hold more than their share of it.
         """
         if now < self._check_at:
             return []
