@@ -41,9 +41,10 @@ conditions, since it is equally slow at both addresses."""
 FORGET_AFTER: Nanos = 3 * SECOND
 """Time after which an announced address is forgotten, unless the member announces it again."""
 LEADERLESS_DELAY: Nanos = SECOND
-"""Time without a leader after which a member announces itself although it has not moved."""
+"""Time without a leader after which a member announces its addresses to the other members, even if
+it has not moved."""
 ADDRESSES_MAX = 8
-"""Limit of the addresses that are probed for one member."""
+"""Maximum number of announced addresses that are probed for one member."""
 
 
 class AddressSettings(Record):
@@ -54,8 +55,8 @@ class AddressSettings(Record):
     expected: Mapping[int, str]
     """Addresses of the members according to `--initial`, which may be outdated."""
     pinned: Collection[str]
-    """Addresses for which `--via` gives an explicit route. They are never replaced by an announced
-    address."""
+    """Addresses that `--via` maps to a proxy or tunnel. They are never replaced by an address that
+    a member announces."""
     process: int
     """Random number that identifies this process, to distinguish it from one that runs on a copy of
     the same data directory."""
@@ -285,8 +286,9 @@ class AddressTracker:
         return reply.last_index < role.match_index(reply.sender)
 
     def _is_superseded(self, reply: MemberFound) -> bool:
-        """Return whether this member's log contains the membership entry that the sender of `reply`
-        goes by. If so, this member's view of the addresses is at least as new as the sender's."""
+        """Return whether this member's log already has the membership entry from which the sender
+        of `reply` takes its addresses. If so, this member's view of the addresses is at least as
+        new as the sender's."""
         log = self._raft.log
         index = reply.recorded_index
         return index < log.base or (index <= log.last and log.term(index) == reply.recorded_term)

@@ -24,7 +24,7 @@ APPLY_ENTRIES = 4096
 
 
 class ReadSnapshot(Record):
-    """Job: read the snapshot that ends with entry `last` into a new state."""
+    """Background job that reads the snapshot which ends with entry `last` into a new state."""
 
     last: int
 
@@ -41,7 +41,7 @@ class Applier:
         self.applied_bytes = 0
         """Total size of the entries that were applied since the last local snapshot."""
         self.loaded_bytes = 0
-        """Total size of the snapshots read."""
+        """Total bytes of snapshots that were read for the state machine so far."""
         self.has_backlog = False
         """True if there are entries or snapshots to apply."""
         self.awaits_snapshot = False

@@ -266,7 +266,8 @@ class AdminClient(Client):
         return applied
 
     def start(self, command: bytes) -> Started:
-        """Append a command without waiting for its result."""
+        """Ask the replica to append a command to the log, without waiting until it is committed.
+        Only the leader appends it: see `Started`."""
         started: Started = self._request(Start(self._next_number(), _as_command(command)))
         return started
 

@@ -40,10 +40,15 @@ class ReplicaConfig(Record):
     Unix socket in the data directory.
 
     `initial_members` has the peer addresses of the founding members by ID. After the first start,
-    it only gives addresses at which to look for members that have moved. `via` maps addresses to
-    other ones that reach the same server. `token` is the path of the token file or of the key
-    directory, for TCP. `advertised` are the addresses given to peers, clients and administrators,
-    if they differ from the addresses that the replica listens on.
+    it only gives addresses at which to look for members that have moved.
+
+    `via` maps the address of another server to that of a proxy or tunnel that leads to it. The
+    replica then connects to the proxy instead, which is needed where it cannot reach the server
+    directly.
+
+    `token` is the path of the token file or of the key directory, for TCP. `advertised` are the
+    addresses given to peers, clients and administrators, if they differ from the addresses that the
+    replica listens on.
     """
 
     folder: str

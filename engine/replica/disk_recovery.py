@@ -63,7 +63,8 @@ class DiskRecovery:
         self.is_needed = True
 
     def announcements(self, raft: "Raft", now: Nanos) -> list[tuple[Link, AnnounceMember]]:
-        """Return the messages that are due now."""
+        """Return the `AnnounceMember` messages that this member must send to the others now, each
+        with its connection."""
         if not self._must_announce(raft) or now < self._announce_at:
             return []
         self._announce_at = now + ANNOUNCE_INTERVAL

@@ -14,7 +14,7 @@ from engine.storage.wal import WriteAheadLog
 SPACE_CHECK_INTERVAL: Nanos = SECOND // 10
 """Interval at which a full disk is checked for free space."""
 PREALLOCATE_INTERVAL: Nanos = 10 * SECOND
-"""Time after a full disk before the log resumes preallocating segments."""
+"""Time for which the log preallocates no segments after the disk was full."""
 MAINTENANCE_STEP_INTERVAL: Nanos = SECOND // 200
 """Interval between two steps of log maintenance, which shares the disk with writes."""
 LOW_SPACE_FACTOR = 4
@@ -26,8 +26,9 @@ kept free."""
 WRITES_PER_MAINTENANCE = 16
 """Number of write batches between two runs of log maintenance."""
 EARLY_SNAPSHOT_SHARE = 8
-"""A snapshot is taken ahead of schedule once it would free at least 1/8 as much space as this
-member has left. Members on the same disk count equal parts of its free space."""
+"""A snapshot is taken ahead of schedule once the space that it would free reaches 1/8 of this
+member's free disk space. If several members share a disk, each counts an equal part of the free
+space as its own."""
 EARLY_SNAPSHOT_BYTES_MIN = 1 << 20
 REFUSED_CHUNK_HEARTBEATS = 2 << CHUNK_BACKOFF_MAX
 """Time, in heartbeat intervals, for which the disk counts as full after it had no space for a chunk
@@ -54,7 +55,8 @@ def needs_early_snapshot(log: WriteAheadLog, entries: int, size: int, snapshot_s
 
 
 class Maintain(Record):
-    """Job: run one step of log maintenance."""
+    """Background job that runs one step of log maintenance, such as preallocating or removing a
+    segment."""
 
 
 class SpaceKeeper:
@@ -160,7 +162,8 @@ class SpaceKeeper:
         self._reserve, self.check_due = self._whole_reserve, True
 
     def on_snapshot_saved(self) -> None:
-        """Request maintenance, since the log can be shortened."""
+        """Schedule log maintenance after a snapshot was saved, since the entries that it covers can
+        now be removed."""
         self._log.preallocate, self.writes_since_maintenance = True, WRITES_PER_MAINTENANCE
 
     def maintain_if_due(self, is_taking_snapshot: bool) -> None:
@@ -188,7 +191,8 @@ class SpaceKeeper:
             self.check_due = True
 
     def on_maintained(self, has_more: bool) -> None:
-        """Handle the end of a `Maintain` job."""
+        """Handle the end of a background step of log maintenance, and schedule the next step.
+        `has_more` says whether the log has more of that work to do."""
         self.check_due, self._maintaining = True, False
         self._maintenance_exhausted = not has_more
         # Old segments stay until the marker of a snapshot is synced, which may be after the job.

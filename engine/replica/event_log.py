@@ -46,7 +46,8 @@ class EventLog:
         available again" has been logged."""
         self._silent_since: dict[int, Nanos] = {}
         self._unreachable: dict[int, bool] = {}
-        """Peers that were logged as unreachable, and whether their connection has closed."""
+        """Peers that were logged as unreachable. The value is True if the connection to the peer
+        has closed, and False if the peer has only stopped replying."""
         self._errors: frozenset[str] = frozenset()
         self._fsync_hangs = False
         self._short_stalls, self._long_stalls = ThrottledLog(log_info), ThrottledLog()
@@ -77,7 +78,8 @@ class EventLog:
         self._full_at = now
 
     def on_snapshot(self, *, from_leader: bool) -> None:
-        """Log that the newest snapshot was taken, or with `from_leader` that it was installed."""
+        """Log that this member has taken a snapshot, or with `from_leader` that it has installed
+        one from the leader."""
         snapshot = self._raft.snapshots.retained[0]
         details = f"up to entry {snapshot.last}, {snapshot.size} bytes"
         if from_leader:
@@ -122,7 +124,8 @@ class EventLog:
             throttled.flush()
 
     def close(self) -> None:
-        """Write all lines that rate limiting has held back, and log a last membership change."""
+        """Before the replica stops, log a membership change that is committed but not logged yet,
+        and write all lines that rate limiting has held back."""
         self._check_members()
         for throttled in self._throttled_logs():
             throttled.flush(force=True)

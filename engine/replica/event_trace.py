@@ -211,7 +211,8 @@ class _Recorder:
         self.trace.flush()
 
     def step(self, now: Nanos, events: Sequence[RaftEvent]) -> None:
-        """Record the relevant input of the node, then run its step."""
+        """Record the input events that the trace needs (reads, finished snapshots and higher
+        terms), then pass all `events` to the Raft node."""
         raft, latest = self.raft, 0
         for event in events:
             if type(event) is RequestReadIndex:

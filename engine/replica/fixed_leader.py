@@ -55,7 +55,8 @@ class FixedLeaderRaft(ValidatingRaft):
         super()._receive(link, message)
 
     def _awaited(self) -> int:
-        """Return the member that leads this term, or is about to after a transfer."""
+        """Return the leader of the current term, or else the member that a leadership transfer is
+        about to make the leader; `NO_NODE` if there is neither."""
         term, candidate = self._transfer
         has_lost = candidate == self.node_id and not isinstance(self.role, Candidate)
         return self.leader or (candidate if term == self.term and not has_lost else NO_NODE)

@@ -105,7 +105,8 @@ class SurvivorLog(Closeable):
     term and index of its last entry, and `members` its latest configuration."""
 
     def __init__(self, member_dir: MemberDirectory, settings: WalConfig) -> None:
-        """Raises RefusedError if the log is damaged or empty; OSError."""
+        """Open the log and the snapshots in `member_dir`. Raises RefusedError if the log is damaged
+        or empty, or OSError."""
         self._log = WriteAheadLog.open(member_dir.log, settings, draw_salt)
         self._snapshots = SnapshotStore(member_dir.log, GROUP)
         try:
@@ -175,7 +176,8 @@ def _replace_group(member_dir: MemberDirectory, config: ReplicaConfig, rebuild: 
 def _check_majority_is_lost(
     member: int, end: LogEnd, members: Configuration, config: ReplicaConfig
 ) -> None:
-    """Raise RefusedError if the group can continue, or if a running member has a later log."""
+    """Raise RefusedError if a majority of the old group can still be reached, or if a running
+    member has an intact log that is more recent than this member's, which ends at `end`."""
     running = _find_running(member, members, config)
     if Membership(member, members).has_quorum(lambda one: one == member or one in running):
         who = ", ".join(map(str, sorted({member, *running})))

@@ -250,7 +250,7 @@ def _stop_error(folder: str, error: OSError) -> EngineError:
 def _run(
     replica: ReplicaProcess, reports: Reporting, addresses: dict[str, str], as_json: bool
 ) -> None:
-    """Announce a replica that has loaded its data, and run it until a signal arrives."""
+    """Report that a replica has loaded its data, and run the replica until a signal arrives."""
     raft, member = replica.raft, replica.raft.node_id
 
     def on_started() -> None:

@@ -141,7 +141,7 @@ class ReplicaServer(RaftServer):
 
     def _handle_probes(self, events: list[Event], others: list[RaftEvent], now: Nanos) -> bool:
         """Handle the read probes (heartbeats that confirm reads) and their replies among `events`,
-        and append all other events to `others`. Return whether all events appended are batches of
+        and append all other events to `others`. Return True if those other events are nothing but
         client requests."""
         only_requests = True
         for event in events:

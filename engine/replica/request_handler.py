@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from engine.storage.wal import WriteAheadLog
 
 INFLIGHT_ENTRIES_MAX = 1
-"""Maximal number of entries with client commands in flight."""
+"""Maximal number of log entries with client commands that are proposed but not applied yet."""
 ENTRY_BYTES_MAX = 4 << 20
 LEADERSHIP_LOST = "this member is no longer the leader"
 
@@ -115,9 +115,10 @@ class RequestHandler:
         """True while new writes are held back, because they would use up the disk space that the
         snapshot in progress needs."""
         self.last_write_batch = 0
-        """Number of requests in the last entry."""
+        """Number of requests in the last log entry that this handler has proposed."""
         self.last_batch = 0
-        """Number of requests in the last entry or round of reads."""
+        """Number of requests in the last batch: the last proposed log entry or the last round of
+        reads, whichever came later."""
         self.member_endpoints: dict[int, str] = {}
         """Client endpoints that members have announced: see `engine.replica.address_publisher`."""
         self._sends: list[Send] = []
@@ -171,7 +172,8 @@ class RequestHandler:
         return sends
 
     def build_proposals(self, batch: list[tuple[Link, bytes]]) -> Iterator[Propose]:
-        """Build entries from requests, with `make_proposal`."""
+        """Turn a batch of client requests into proposals of log entries. Subclasses create each
+        with `make_proposal`."""
         raise NotImplementedError
 
     def apply_entry(self, index: int, entry: Entry) -> Any:
@@ -208,7 +210,8 @@ class RequestHandler:
     # --- requests --------------------------------------------------------------------------------
 
     def translate_events(self, events: Sequence[RaftEvent], now: Nanos) -> list[RaftEvent]:
-        """Return the events for the Raft node, with requests replaced by proposals."""
+        """Handle the messages of clients among `events`, and return the events for the Raft node:
+        all other input, and proposals for the queued requests if an entry is due."""
         translated: list[RaftEvent] = []
         for event in events:
             if type(event) is RequestBatch:
@@ -307,8 +310,8 @@ class RequestHandler:
     # --- short iterations: see `engine.replica.replica_server` -----------------------------------
 
     def on_requests(self, batch: Iterable[tuple[Link, bytes]], now: Nanos) -> None:
-        """Queue a batch of client requests in a short iteration of the event loop, which skips
-        `translate_events`."""
+        """Queue a batch of client requests that has arrived in an iteration of the event loop which
+        does not run the Raft node, and so does not call `translate_events`."""
         self.add_requests(batch)
 
     @property
@@ -348,7 +351,8 @@ class RequestHandler:
         callback(read, argument)
 
     def on_batch_appended(self, answer: Appended | RequestRefused, requests: Any) -> None:
-        """Handle the result of a proposal from `build_proposals`."""
+        """Handle the Raft node's `answer` to the proposal of a log entry with these `requests`. If
+        the entry was appended, keep the requests until it is applied; otherwise reject them."""
         if isinstance(answer, Appended):
             self._pending_proposals.append(PendingProposal(answer.first, answer.term, requests))
         else:

@@ -81,8 +81,9 @@ def recover(
     Return the log, a list with that snapshot (empty if there is none), and the state that `decode`
     has built from the snapshot's chunks. Older snapshots are not read.
 
-    If the snapshot before the log's first entry is missing, the log is unusable. It is discarded,
-    but its end is remembered: the member must receive all entries up to there before it votes.
+    If no intact snapshot covers the entries before the start of the log, the log is unusable. It is
+    discarded, but its end is remembered: the member must receive all entries up to there before it
+    votes.
     """
     empty = SnapshotMarker(group, 0, 0, b"")
     recovered = log.recovered.get(group) or RecoveredLog(0, 0, empty, [], [], [], None)
@@ -275,9 +276,11 @@ class RaftServer(Server):
             taker.take_if_due(now)
 
     def restore_newest_snapshot(self, state: object = None) -> None:
-        """Restore the newest snapshot, if there is one, before this member takes part in anything.
+        """Load the newest snapshot, if there is one, into the state machine. Call this at startup,
+        before the first iteration of the event loop.
 
-        `state` is the result of the state machine's `read_snapshot`, if it was called before.
+        If the caller has already read that snapshot with the state machine's `read_snapshot`, it
+        passes the result as `state`.
         """
         apply_range = self.raft.initial_restore()
         if apply_range is not None and (work := self.applier.add((apply_range,))) is not None:
@@ -303,8 +306,8 @@ class RaftServer(Server):
         self.environment.start(Job(self._job, work))
 
     def work(self, work: Work | StoreChunk | FinishSnapshot) -> object:
-        """Run a job and return its result. DamagedData and OSError are reported in
-        `JobFinished.error`."""
+        """Run a background job, such as writing a snapshot chunk, and return its result. If it
+        raises DamagedData or OSError, the event loop gets that error in `JobFinished.error`."""
         try:
             return self._work(work)
         except OSError as error:

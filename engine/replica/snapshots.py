@@ -27,13 +27,13 @@ from engine.storage.snapshots import (
 )
 
 SNAPSHOT_CHECK_INTERVAL: Nanos = SECOND // 50
-"""Interval at which a snapshot is considered while no entries are applied."""
+"""Interval at which a member checks whether a snapshot is due, while it applies no entries."""
 POSTPONED_SNAPSHOT_INTERVAL: Nanos = 2 * SECOND
 """Delay before the next attempt at a snapshot, after the state machine has raised
 `SnapshotPostponed`."""
 EARLY_RETRY_FACTOR = 20
-"""After a snapshot has failed, low disk space triggers no new one for this multiple of the time
-that the failed attempt took."""
+"""After a snapshot has failed, the member waits this many times as long as that attempt took,
+before low disk space may trigger another one."""
 SMALL_SNAPSHOT_BYTES = 1 << 20
 """Size up to which a snapshot counts as small. A small snapshot is written without pauses, and an
 idle replica takes a snapshot only if its last one was small."""
@@ -44,9 +44,9 @@ JOB_DURATION_MAX: Nanos = SECOND // 10
 """Cap on the measured duration of a job that writes snapshot chunks, from which the pause after the
 job is computed. A job that took longer was stalled, and should not cause a long pause."""
 COVERED_LOG_SHARE = 4
-"""Divisor for the size of the log that a new snapshot covers, when deciding whether to delete that
-log and the previous snapshot at once. If the log counted in full, every snapshot taken because of
-low disk space would delete its predecessor."""
+"""When disk space is short, a new snapshot may replace the previous one and the log between them at
+once, if they are much larger. In that comparison, the size of the log is divided by this number. If
+it counted in full, every snapshot taken because of low disk space would delete its predecessor."""
 SNAPSHOT_PACE = 4
 """While disk space is short, new entries are slowed down so that a snapshot in progress advances by
 this many bytes for each byte of entries."""
@@ -65,13 +65,13 @@ or size that should trigger a snapshot."""
 
 
 class WriteChunk(Record):
-    """Job: write the next chunks of this member's own snapshot."""
+    """Background job that writes the next chunks of this member's own snapshot."""
 
     chunks: list[bytes]
 
 
 class CloseSnapshot(Record):
-    """Job: verify and sync the complete snapshot, and delete old ones."""
+    """Background job that verifies and syncs a fully written snapshot, and deletes old ones."""
 
     replaces_all: bool = False
     """True if all earlier snapshots are deleted, including the previous one, which is normally
@@ -79,13 +79,14 @@ class CloseSnapshot(Record):
 
 
 class CheckSnapshot(Record):
-    """Job: return whether the snapshot that ends with entry `last` is still intact."""
+    """Background job that returns whether the snapshot which ends with entry `last` is still
+    intact."""
 
     last: int
 
 
 class Release(Record):
-    """Job: delete the segments that the log has preallocated."""
+    """Background job that deletes the segments which the log has preallocated."""
 
 
 def metadata_of(snapshot: Snapshot) -> SnapshotMetadata:
@@ -94,7 +95,8 @@ def metadata_of(snapshot: Snapshot) -> SnapshotMetadata:
 
 
 class SnapshotTaker:
-    """Decides when to take a snapshot of the applier's state, and writes it in jobs."""
+    """Decides when to take a snapshot of the state machine, and writes it to disk in background
+    jobs."""
 
     def __init__(
         self,
@@ -150,7 +152,8 @@ class SnapshotTaker:
         was."""
 
     def take_if_due(self, now: Nanos) -> None:
-        """Continue the current snapshot, or start one if a limit is reached."""
+        """Continue the snapshot in progress, or start one if it is due: enough entries were
+        applied, disk space is short, the member is idle, or the newest snapshot is damaged."""
         self.check_at = now + SNAPSHOT_CHECK_INTERVAL
         self._progress_at = self._progress_at or now
         if self.chunks is not None:
@@ -200,9 +203,9 @@ class SnapshotTaker:
         return needs_early_snapshot(applier.log, entries, obsolete, size)
 
     def _replaces_all(self) -> bool:
-        """Return whether the snapshot just written should replace all earlier ones. It should if
-        disk space is short, and it is much smaller than the previous snapshot plus the log after
-        that."""
+        """Return whether the snapshot just written should replace all earlier ones. That is the
+        case if disk space is short, and the new snapshot is much smaller than the previous one plus
+        the log between the two."""
         snapshots = self._raft.snapshots.retained
         older = self._covered_bytes // COVERED_LOG_SHARE + (snapshots[0].size if snapshots else 0)
         has_shrunk = self.state_bytes is not None and older > 2 * self._written_bytes
@@ -269,13 +272,15 @@ class SnapshotTaker:
             self._start_job(CheckSnapshot(last))
 
     def on_checked(self, work: CheckSnapshot, *, is_intact: bool) -> None:
-        """Handle the end of a `CheckSnapshot` job."""
+        """Handle the result of verifying a snapshot file. If it is damaged, remember that, so that
+        a new snapshot replaces it."""
         self._is_checking = False
         if not is_intact:
             self._damaged_index = max(self._damaged_index, work.last)
 
     def _is_newest_damaged(self) -> bool:
-        """Return whether the newest snapshot is damaged, and a later one can be taken."""
+        """Return whether the newest snapshot is damaged, and entries were applied after it, so that
+        a new snapshot can replace it."""
         snapshots, damaged = self._raft.snapshots.retained, self._damaged_index
         return bool(snapshots) and snapshots[0].last == damaged < self._applier.applied_index
 
@@ -361,7 +366,8 @@ class SnapshotTaker:
         self._state_replaced, self._copied_bytes = self.chunks is not None, 0
 
     def on_job_finished(self, work: object, event: JobFinished) -> SnapshotSaved | None:
-        """Continue after a job; return the event for the Raft node if the snapshot is complete."""
+        """Continue the snapshot in progress after one of its background jobs has ended, or abandon
+        it after an error. Return the event for the Raft node if the snapshot is complete."""
         if event.error:
             now = self._environment.now()
             self._early_at = now + EARLY_RETRY_FACTOR * (now - self._began_at)
@@ -387,7 +393,8 @@ class SnapshotTaker:
         return None
 
     def work(self, work: WriteChunk | CloseSnapshot) -> Snapshot | None:
-        """Run a job, on the background thread."""
+        """Write chunks of the snapshot in progress, or finish the snapshot and return it. This runs
+        on the background thread."""
         assert self._writer is not None
         if isinstance(work, WriteChunk):
             for chunk in work.chunks:
@@ -407,7 +414,8 @@ class SnapshotDownload:
         self._receiver: SnapshotReceiver | None = None
 
     def store(self, work: StoreChunk) -> int:
-        """Write a chunk if it is the next one, and return the offset of the chunk to request."""
+        """Write a chunk of the leader's snapshot, unless it is out of order. Return the offset of
+        the chunk that is needed next."""
         key = (work.last, work.term, work.size)
         if self._receiver is None or self._key != key:
             self._close()

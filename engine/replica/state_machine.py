@@ -35,4 +35,4 @@ class StateMachine(Protocol):
         """Answer a confirmed read; all entries that it must see are applied."""
 
     def on_proposal_result(self, answer: Appended | RequestRefused) -> None:
-        """Handle the result of a proposal."""
+        """Handle the Raft node's answer to a proposal: it has appended the entry, or refused it."""
