@@ -14,9 +14,9 @@ def install() -> bool:
 class ConnectionLimit:
     """Limit for the connections that libzmq accepts at one listening socket.
 
-    It keeps a reserve of file descriptors free: the process's limit divided by `reserve_divisor`,
-    but at most `reserve_max`. A connection that would use the reserve is sent `reject_message`, of
-    up to 128 bytes, and is closed.
+    It keeps a reserve of file descriptors free: the process's limit of open files divided by
+    `reserve_divisor`, but at most `reserve_max`. A connection that would use the reserve is sent
+    `reject_message`, of up to 128 bytes, and is closed.
     """
 
     def __init__(

@@ -47,9 +47,9 @@ def merge_to_text(
     gives the line `[group TAB]word count`. With `table`, the lines are `word count documents`
     instead, and a line `TAB group` precedes each group.
 
-    The merge holds only one output buffer and a window of each segment. The windows together fit
-    into `memory`, unless that is too small for one block each. Releases the GIL. Raises
-    DamagedBlock, OSError or OverflowError.
+    The merge holds only one output buffer and one read buffer for each segment. The read buffers
+    together fit into `memory`, unless that is too small for one block each. Releases the GIL.
+    Raises DamagedBlock, OSError or OverflowError.
     """
 
 def merge_to_section(

@@ -115,8 +115,9 @@ def arrow_field(
     """
 
 def csv_rows(data: bytes, names: tuple[str, ...], delimiter: bytes) -> list[dict[str, str]]:
-    """Parse CSV rows into dicts with the keys `names`. The rows must be ones for which `csv_field`
-    does not return None."""
+    """Parse CSV rows into dicts with the keys `names`. Call this only for rows that `csv_field` has
+    accepted, by returning something other than None."""
 
 def arrow_strings(offsets: object, wide: bool, data: object, offset: int, length: int) -> list[str]:
-    """Return a slice of an Arrow string array without nulls as a list. Raises ValueError."""
+    """Return `length` strings from row `offset` on, given the buffers of an Arrow string array that
+    has no nulls. Raises ValueError if the buffers are invalid."""

@@ -85,15 +85,16 @@ def sort_part(
     """Sort `part`, one output file of a word count, into the order of the final table, and write
     the result to `file` as sorted runs.
 
-    Returns an index of each run, and the sums of the part's counts if it has no groups. A run
-    consists of blocks of `block_rows` rows, each of which can be read alone. Its index has three
-    lists: each block's sort key (its first 256 bytes), the number of rows before each block, and
-    each block's offset. The last two lists have one more item, for the end of the run.
+    Returns a list with an index of each run. The second result has the sums of the part's counts,
+    provided that the part has no groups. A run consists of blocks of `block_rows` rows, each of
+    which can be read alone. Its index has three lists: each block's sort key (its first 256 bytes),
+    the number of rows before each block, and each block's offset. The last two lists have one more
+    item, for the end of the run.
 
-    To compare two corpora, pass the other corpus's part with the same words as `against`, and the
-    totals of both. `min_count` and `min_documents` then apply to the sums over both corpora. `top`
-    limits the rows of each group. Rows that exceed `memory` are sorted in temporary files in
-    `folder`.
+    To compare two corpora, pass the totals of both, and set `against` to the other corpus's output
+    file for the same partition of the words. `min_count` and `min_documents` then apply to the sums
+    over both corpora. `top` limits the number of rows in each group. Rows that exceed `memory` are
+    sorted in temporary files in `folder`.
     """
 
 def write_words(
@@ -132,14 +133,14 @@ def sort_pairs(
 
     The file `vocabulary` must have both words of every pair that passes `min_count` and
     `min_documents`. It may be larger than `memory`. `totals[0]` is the number of words in the
-    corpus. `top` limits the rows of each run.
+    corpus. `top` limits the number of rows in each run.
     """
 
 class Table:
     """Reader of the final table of word frequencies, which merges sorted runs.
 
-    Each of the `segments` is (path, start, end), and must cover whole blocks of one run. Each needs
-    at least 4 KiB of `memory`, and room for its longest line.
+    Each of the `segments` is (path, start, end), and must cover whole blocks of one run. Each
+    segment needs at least 4 KiB of `memory`, and room for its longest line.
 
     Pass `other_totals` for a comparison of two corpora, and `collocations` for runs from
     `sort_pairs`. With groups, `totals` is not needed.

@@ -15,17 +15,20 @@ class FsyncThread:
 
     def __init__(self) -> None: ...
     def pollables(self) -> tuple[int]:
-        """Return a descriptor that becomes readable when `durable` may have advanced."""
+        """Return a descriptor that becomes readable when a sync may have finished, so that the
+        caller should check `durable`."""
 
     def submit(self, ticket: int, files: tuple[int, ...], folder: int = -1) -> None:
         """Request a sync of the descriptors in `files`, and then of `folder` unless that is -1.
         Once it is done, `durable` returns at least `ticket`.
 
-        The descriptors must stay open until then. Raises ValueError unless tickets increase.
+        The descriptors must stay open until then. Raises ValueError unless `ticket` is greater than
+        that of the previous request.
         """
 
     def durable(self) -> int:
-        """Return the highest durable ticket, 0 before the first. OSError if a sync failed."""
+        """Return the highest ticket (number of a request) whose sync has finished, or 0 if none has
+        yet. Raises OSError if a sync has failed."""
 
     def take_durations(self) -> tuple[int, int]:
         """Return two durations in nanoseconds: the longest round of syncing that has finished since

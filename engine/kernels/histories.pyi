@@ -3,8 +3,9 @@
 
 An operation is a tuple with the fields of `engine.verify.history.Operation`, in that order.
 Anything else raises TypeError. The functions named `…_steps` translate operations, for one of the
-models in `engine.verify.models`, into the packed `steps` that
-`engine.kernels.linearizability.search` takes.
+models in `engine.verify.models`, into the input of `engine.kernels.linearizability.search`. That
+input has one *step* for each operation: three numbers that say in which states the operation is
+legal, and which state follows.
 """
 
 from collections.abc import Callable, Iterable
@@ -20,12 +21,12 @@ NO_ARGUMENT: tuple[Any, ...]
 """The values of an operation's `argument` which mean that it has none."""
 
 class TypeCache(Generic[_Operation]):
-    """Speeds up the validation of a history by calling `validate` only once for operations of the
-    same shape.
+    """Speeds up the validation of a history: once `validate` has accepted an operation, it is not
+    called again for similar ones.
 
-    The result of `validate` must depend only on an operation's kind, on whether it has returned,
-    and on the types of the values in its argument and result. The empty string counts as a type of
-    its own.
+    Operations are similar if they agree in their kind, in whether they have returned, and in the
+    types of the values in their argument and result. So the result of `validate` must depend on
+    nothing else. The empty string counts as a type of its own.
     """
 
     def __init__(self, validate: Callable[[_Operation], str]) -> None: ...
@@ -33,28 +34,33 @@ class TypeCache(Generic[_Operation]):
         """Return why an operation is invalid, or ""."""
 
 def group_by_key(operations: Iterable[_Operation]) -> dict[str, tuple[_Operation, ...]]:
-    """Return the operations of each key, sorted by key."""
+    """Group operations by their key, and return a dict whose keys are sorted. The operations of
+    each key keep their order."""
 
 def times(operations: tuple[_Operation, ...]) -> tuple[list[int], list[int | None]]:
     """Return two lists: the time at which each operation was called, and the time at which it
     returned, or None if it did not."""
 
 def register_steps(operations: tuple[_Operation, ...]) -> bytes:
-    """Translate the operations on a register (read, write, compare-and-set) into the `steps` of the
-    linearizability search."""
+    """Encode the operations on a register (read, write, compare-and-set) as the input `steps` of
+    `linearizability.search`."""
 
 def append_steps(operations: tuple[_Operation, ...], tree: PrefixTree) -> tuple[bytes, list[bytes]]:
-    """Translate the operations on a string (get, put, append) into the `steps` of the
-    linearizability search.
+    """Encode the operations on a string (get, put, append) as the input `steps` of
+    `linearizability.search`.
 
-    Returns these steps, and the list of appended strings to which they refer. The strings that were
-    read are added to `tree`.
+    Returns the encoded operations, and the list of appended strings, to which they refer by index.
+    The strings that the gets have returned are added to `tree`.
     """
 
 def versioned_steps(operations: tuple[_Operation, ...]) -> bytes:
-    """Translate the gets and conditional puts of a versioned value into the `steps` of the
-    linearizability search. Raises ValueError for a version out of range."""
+    """Encode the operations on a key that has a value and a version, as the input `steps` of
+    `linearizability.search`.
+
+    The operations are gets, and puts that succeed only if they name the key's current version.
+    Raises ValueError if a version is out of range.
+    """
 
 def lock_steps(operations: tuple[_Operation, ...]) -> bytes:
-    """Translate the operations on a lock (acquire, release) into the `steps` of the linearizability
-    search."""
+    """Encode the operations on a lock (acquire, release) as the input `steps` of
+    `linearizability.search`."""

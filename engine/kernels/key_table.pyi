@@ -88,21 +88,21 @@ class OrderedHashTable:
     def column(
         self, start: bytes, skipped: int, count: int, offset: int, length: int, bytes_max: int
     ) -> tuple[list[bytes], int]:
-        """Return a slice of each key that `keys_from(start, skipped, count)` would return, and the
-        total size of the slices.
+        """Return a slice of each key in a range, or of its record, and the total size of the
+        slices. The range has the keys that `keys_from(start, skipped, count)` would return.
 
-        The slice is `key[offset : offset + length]`. If `offset` is negative, it is the first
-        `length` bytes of the key's record instead. If the total size is above `bytes_max`, the list
-        is incomplete.
+        The slice is `key[offset : offset + length]`. If `offset` is negative, the slice is the
+        first `length` bytes of the key's record instead. If the total size is above `bytes_max`,
+        the list is incomplete.
         """
 
     def find(self, start: bytes, skipped: int, count: int, record: bytes) -> list[int]:
-        """Search the keys that `keys_from(start, skipped, count)` would return for those whose
-        record equals `record`. Return their positions, counted from `start`."""
+        """Return the positions of the keys whose record equals `record`, counted from `start`. Only
+        the keys that `keys_from(start, skipped, count)` would return are searched."""
 
     def greatest_number(self, start: bytes, count: int) -> int:
-        """Read the first 8 bytes of the records of `count` keys from `start` on as little-endian
-        numbers, and return the greatest, or 0 if there is none."""
+        """Return the greatest number that is stored for `count` keys, from `start` on, or 0 if
+        there is none. A key's number is the first 8 bytes of its record, in little-endian order."""
 
     def keys(self, first: int = 0, last: int = ..., reverse: bool = False) -> list[bytes]:
         """Return the keys at positions [first, last), in ascending or descending order."""
@@ -131,11 +131,15 @@ class OrderedHashTable:
         """Encode the next batch of keys for a snapshot, with the records that they had at
         `revision`.
 
-        The keys are scanned from `start` on, within `keys_max` and `bytes_max`. If a key is in
-        `preserved`, that record is used instead of the current one, and removed from `preserved`.
-        Such a record has one extra byte, or is empty if the key must be left out. Any other key
-        that was modified after `revision` is looked up in `overwritten` in the same way; there,
-        None leaves it out.
+        The keys are scanned from `start` on, until `keys_max` keys or `bytes_max` bytes are
+        reached. Two arguments supply the old records of keys that have changed since `revision`:
+
+        * `preserved` is checked first. Each of its records ends with one extra byte, which is
+          dropped. An empty record leaves the key out of the snapshot.
+        * `overwritten` is checked for any other key whose current record is newer than `revision`.
+          None leaves the key out of the snapshot.
+
+        The old records that were used are removed from these two tables.
 
         Returns (`head` followed by the msgpack of `[[key, …], [record, …]]`, number of these keys,
         last key examined), or None if there is no key from `start` on. Raises MemoryError.

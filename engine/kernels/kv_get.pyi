@@ -1,4 +1,5 @@
-"""Fast path for frames that contain only plain get requests (`ext/store/kv_get.pyx`)."""
+"""Fast path for the store's reads: answers batches of requests (*frames*) that contain only plain
+gets (`ext/store/kv_get.pyx`)."""
 
 from collections.abc import Callable
 from typing import TypeVar
@@ -37,5 +38,5 @@ def read_shards(
     It stops once the responses have `total_max` bytes, which the last one may exceed.
     `table_of(shard)` returns a shard's table and revision, and is called once for each shard.
     Frames of plain gets are answered as by `execute_gets`. `read(frame)` answers all others, and
-    those of a shard without a table.
+    all frames for a shard that has no table.
     """

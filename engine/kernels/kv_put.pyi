@@ -27,12 +27,13 @@ class ReplacedRecords:
         """Append the old record of a key that was replaced at `revision`. Revisions must not
         decrease from one call to the next."""
     def compact(self, revision: int) -> None:
-        """Drop all records up to a revision."""
+        """Drop the old records that were replaced at `revision` or earlier."""
     def trim(self, count_max: int, bytes_max: int) -> None:
         """Drop the records of the oldest revisions until at most `count_max` records with
         `bytes_max` bytes remain."""
     def after(self, revision: int) -> list[tuple[int, _Bytes, _Bytes]]:
-        """Return the records that were replaced after a revision."""
+        """Return (revision, key, old record) for each record that was replaced later than
+        `revision`."""
     def first_after(self, revision: int, key: _Bytes) -> tuple[int, _Bytes, _Bytes] | None:
         """Return the first item for `key` whose revision is after `revision`, or None."""
 
@@ -52,8 +53,8 @@ def execute_puts(
     replaced: ReplacedRecords,
     state: object = None,
 ) -> tuple[int, int, int, int]:
-    """Execute frames of write requests from index `first` on. Stop before the first frame that
-    contains anything but puts.
+    """Execute the puts in `frames`, which are batches of client requests, from index `first` on.
+    Stop before the first frame that contains anything but puts.
 
     `limits` begins with the maximum sizes of a key, a value and a frame. The table may grow by at
     most `bytes_left` bytes. `on_change`, if given, is called before each change with the key and
@@ -81,6 +82,6 @@ def remove_expired_rows(
 ) -> int:
     """Remove expired client sessions from `rows`, and return the number of bytes removed.
 
-    Only the first `count` sessions in the queue `order` are examined. Those last used before
-    `horizon` are removed, and the others move to the end of the queue.
+    Only the first `count` sessions in the queue `order` are examined. Those last used before the
+    time `horizon` are removed, and the others move to the end of the queue.
     """

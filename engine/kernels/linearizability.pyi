@@ -50,15 +50,17 @@ PUT_UNKNOWN: int
 LINEARIZABLE: str
 NOT_LINEARIZABLE: str
 UNDECIDED: str
-"""The three verdicts of a search. It is undecided if it has reached one of its limits."""
+"""The three verdicts of a search for a linearization. The verdict is `UNDECIDED` if the search has
+reached one of its limits."""
 
 SearchResult = tuple[str, int, int, str, list[list[int]], dict[int, int]]
 """The result of a search: (verdict, steps tried, configurations visited, limit reached, orders,
 longest).
 
 * LINEARIZABLE comes with one order of the operations, which explains all their results.
-* NOT_LINEARIZABLE, with `explain`, comes with the longest legal partial orders, each listed once.
-  `longest` maps each operation to the index of the longest order that contains it.
+* NOT_LINEARIZABLE, if the search was called with `explain`, comes with the longest legal partial
+  orders, each listed once. `longest` maps each operation to the index of the longest order that
+  contains it.
 * UNDECIDED comes with no order. The limit reached is "tries", "configurations" or "seconds".
 """
 
@@ -91,7 +93,8 @@ def search(
     tree: PrefixTree | None = None,
     texts: list[bytes] | None = None,
 ) -> SearchResult:
-    """Search for a linearization of a history whose model is given as a table of steps.
+    """Search for a linearization of a history. The model is given as a table, `steps`, which says
+    for each operation in which states it is legal, and which state follows.
 
     `steps` has three unsigned 64-bit numbers in native byte order for each operation: its kind
     (such as `READ`), `a` and `b`.

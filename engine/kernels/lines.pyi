@@ -48,4 +48,5 @@ class LineFilter:
         self, literals: Sequence[bytes], ignore_case: bool, *, isa: str | None = None
     ) -> None: ...
     def select(self, data: ReadableBuffer) -> bytes:
-        """Return the lines that contain a literal, unchanged and in order, in linear time."""
+        """Return the lines that contain one of the filter's strings, unchanged and in order. This
+        takes linear time."""

@@ -28,8 +28,8 @@ class Clients:
     unsent: int
     """Number of scheduled operations that were never started, because `stop` was called first."""
     lateness: int
-    """Total time by which operations started late although a client was idle. This delay is the
-    load generator's own, and not the server's."""
+    """Sum of the times by which operations started later than scheduled, although a client was
+    idle. This delay is the load generator's own, and not the server's."""
     timeline: list[tuple[int, int]]
     """For each interval of length `slot` since the start of the schedule: (number of finished
     operations, their longest latency)."""
@@ -68,8 +68,8 @@ class Clients:
         """Record that the requests of these clients were answered."""
 
     def stop(self, now: int) -> None:
-        """Start no further operations. Those that were due but not started are recorded with the
-        time that they have waited as their latency."""
+        """Start no further operations. For each operation that was due but not started, the time
+        that it has waited is recorded as its latency."""
 
     def histograms(self) -> tuple[dict[int, int], dict[int, int], dict[int, int]]:
         """Return three histograms, each a dict from a time to a count: the latencies of reads, the
@@ -89,8 +89,9 @@ class StoreFrames:
     """
 
     routes: list[Sequence[Any] | None]
-    """The connections to the leader for each shard and mode, at the index `2 * shard + mode`, which
-    is called a route. An item is None while that leader is unknown."""
+    """For each shard and mode (read or write), the connections to the shard's leader. They are at
+    the index `2 * shard + mode`, which is called a *route*. An item is None while that leader is
+    unknown."""
 
     def __init__(
         self,
@@ -117,7 +118,7 @@ class StoreFrames:
         """
 
     def is_overdue(self, now: int, timeout: int) -> bool:
-        """Return whether a frame has been in flight for longer than `timeout`."""
+        """Return whether some request has waited for its response for longer than `timeout`."""
 
     def take_unanswered(self) -> list[tuple[int, int, list[Any] | None]]:
         """Stop tracking the requests that are in flight, and return them as (client, route,

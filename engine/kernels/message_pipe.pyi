@@ -22,8 +22,8 @@ class MessagePipe:
         sent.
 
         None is returned if no byte was read or written for `patience_ms`, and also after about 2
-        MiB of a long message. Once some bytes have been transferred, it waits at least one
-        millisecond for more.
+        MiB of a long message have been transferred in this call. Once some bytes have been
+        transferred, the call waits at least one millisecond for more.
         """
 
     def is_ready(self) -> bool:

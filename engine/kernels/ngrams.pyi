@@ -41,9 +41,9 @@ class NgramTable:
         contains a stop word is left out. Words are compared after case folding, so with `fold_case`
         the stop words must already be folded.
 
-        However small `memory` is, a table has room for one n-gram, and takes about 600 KB, plus 128
-        KB for each further size and its stop words. Concurrent calls from several threads raise
-        RuntimeError.
+        However small `memory` is, a table has room for one n-gram, and takes about 600 KB, plus the
+        size of its stop words, plus 128 KB for each further length of n-gram. Concurrent calls from
+        several threads raise RuntimeError.
         """
     isa: str
     @property
@@ -81,8 +81,9 @@ class NgramTable:
         that word, or the n-gram's last word, begins in `text`.
         """
     def add_tokens(self, tokens: bytes, start: int = 0) -> int:
-        """Count the n-grams in the output of a `Tokenizer`, whose words must not contain spaces.
-        `start` and the result mean the same as for `add`.
+        """Count the n-grams in the output of a `Tokenizer`, whose words must not contain spaces. As
+        with `add`, counting begins at `start`, and the result is the position reached, which is
+        before the end if the table is full.
 
         A document continues from one call to the next, but an n-gram does not.
         """
@@ -99,13 +100,14 @@ class NgramTable:
         document: bytes = b"",
         packs: bool = False,
     ) -> list[tuple[int, int, int]]:
-        """Sort the n-grams, write them with their counts to a run file, and clear the table. The
-        arguments and the result are those of `WordTable.write_section`."""
+        """Sort the n-grams, write them with their counts to a run file, and clear the table.
+        Returns (offset, length, records) of each partition. `WordTable.write_section` describes the
+        arguments."""
     def clear(self) -> None: ...
 
 def ngram_context(text: ReadableBuffer, size: int, rule: str, per_line: bool) -> tuple[bytes, bool]:
-    """Return the little that must be kept of `text` to count the n-grams which continue after it,
-    and whether that context is complete.
+    """Return the *context* of `text`, and whether it is complete. The context is a short substitute
+    for `text` that suffices to count the n-grams which begin in `text` and end after it.
 
     The context `c` has at most the last `size - 1` words, and shows whether the last line is blank
     so far. For every following text `t` that does not begin in the middle of a word, `add(c + t,

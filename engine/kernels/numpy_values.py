@@ -47,7 +47,8 @@ def nanoseconds_of(time: Any) -> tuple[int, ...]:
 
 
 def add_nanoseconds(time: Any, nanoseconds: int = 0) -> Any:
-    """Return a datetime or timedelta plus 0 to 999 nanoseconds. Raises TypeError."""
+    """Return a datetime or timedelta plus 0 to 999 nanoseconds. Raises TypeError if that needs
+    pandas, and pandas is not installed."""
     if not nanoseconds:
         return time
     try:

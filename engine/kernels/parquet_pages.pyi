@@ -24,7 +24,8 @@ def decode_numbers(page: memoryview, width: int, big_endian: bool, out: memoryvi
     decimals in `out`."""
 
 def decode_texts(page: memoryview, out: memoryview) -> None:
-    """Decode a page of short strings, in Parquet's encoding PLAIN, into 16-byte items in `out`."""
+    """Decode a page of strings of up to 15 bytes, in Parquet's encoding PLAIN, into `out`. Each
+    string takes 16 bytes there, the last of which is its length."""
 
 def decode_indexes(page: memoryview, dictionary: memoryview, out: memoryview) -> None:
     """Decode a page in Parquet's encoding RLE_DICTIONARY: for each index in it, copy that 16-byte

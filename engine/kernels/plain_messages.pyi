@@ -10,9 +10,9 @@ result or the error.
 class Layout:
     """Describes the type of a message or of one of its fields, for the fast codec.
 
-    `python_type` is `int`, `bool` or `bytes`; or `tuple`, with the layout of its items as the only
-    one of the `parts`; or a record class, with the layouts of its fields as `parts`. Other types
-    raise TypeError.
+    `python_type` is `int`, `bool`, `bytes`, `tuple` or a record class; other types raise TypeError.
+    For a tuple, `parts` has one layout, that of all its items. For a record class, `parts` has the
+    layouts of its fields.
     """
 
     def __init__(self, python_type: type, parts: tuple[Layout, ...] = ()) -> None: ...
@@ -20,11 +20,11 @@ class Layout:
 def pack_frame(
     layouts: dict[type, tuple[int, Layout]], value: object, cluster: int, link: int
 ) -> bytes | None:
-    """Encode a message with its envelope, or return None if the fast path cannot. `layouts` maps
-    each message class to its kind and its layout."""
+    """Encode a message with its envelope, or return None if the fast path cannot encode it.
+    `layouts` maps each message class to its kind and its layout."""
 
 def unpack_frame(
     layouts: dict[int, Layout], frame: bytes, cluster: int
 ) -> tuple[int, int, object] | None:
-    """Decode a frame into (kind, link number, message). Returns None if the fast path cannot, or if
-    the frame is not for `cluster`. `layouts` maps each kind to its layout."""
+    """Decode a frame into (kind, link number, message). Returns None if the fast path cannot decode
+    it, or if the frame is not for `cluster`. `layouts` maps each kind to its layout."""

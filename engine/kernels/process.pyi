@@ -8,18 +8,19 @@ def set_title(title: str) -> None:
     """
 
 def parent_death_signal(number: int) -> None:
-    """Request that the kernel sends this signal when the *thread* that started this process ends.
+    """Ask the operating system to send this process the signal `number` when the *thread* that
+    started it ends.
 
     0 cancels the request. If the parent ended before this call, no signal is sent: compare
-    getppid() with the expected pid afterwards. OSError for an invalid signal. Does nothing on
-    systems other than Linux.
+    getppid() with the expected pid afterwards. Raises OSError for an invalid signal. Does nothing
+    on systems other than Linux.
     """
 
 def watch_parent(number: bytearray) -> None:
     """Start a thread that sends this process the signal `number[0]` within 50 ms after its parent
     has exited.
 
-    Setting that byte to 0 stops the thread, which never takes the GIL. Raises OSError.
+    Setting `number[0]` to 0 stops the thread. The thread never takes the GIL. Raises OSError.
     """
 
 def pidfd_open(pid: int) -> int:

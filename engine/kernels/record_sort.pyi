@@ -35,11 +35,11 @@ class RecordTable:
     def room(self) -> int:
         """Return the number of free bytes."""
     def read(self, fd: int, start: int, end: int) -> int:
-        """Add the records that begin in bytes [start, end) of a file. GIL released.
+        """Add the records that begin in bytes [start, end) of a file. Releases the GIL.
 
         Returns the offset at which to continue: if it is less than `end`, the table is full. Raises
-        LineTooLong, EOFError if the file ends before `end` or inside a record of a fixed size,
-        MemoryError and OSError.
+        EOFError if the file ends before `end`, or inside a record of a fixed size. It may also
+        raise LineTooLong, MemoryError or OSError.
         """
     def write_section(
         self,
@@ -56,8 +56,8 @@ class RecordTable:
         afterwards, even after an error.
 
         `ranges` are the boundaries between partitions: a record's partition is the number of
-        boundaries that are at most the record. Returns (offset, length, distinct records) of each
-        partition. Releases the GIL. Raises MemoryError or OSError.
+        boundaries that are less than or equal to the record. Returns (offset, length, distinct
+        records) of each partition. Releases the GIL. Raises MemoryError or OSError.
         """
     def clear(self) -> None:
         """Drop all records."""

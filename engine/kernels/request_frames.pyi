@@ -31,9 +31,9 @@ def split_requests(
     * those that may have an op code of the other mode, or one whose bit is not set in `operations`.
       An `operations` of 0 turns this check off.
 
-    Once a write of a link is returned, so are that link's later writes, which keeps their order. If
-    only one frame of a well-formed `ClientRequests` is affected, it is returned as the body of a
-    `ClientRequest`.
+    Once a write from a client connection (link) is returned, so are all later writes from that
+    connection, which keeps their order. If only one frame of a well-formed `ClientRequests` needs a
+    closer look, that frame is returned as the body of a `ClientRequest`.
     """
 
 def encode_entry(
@@ -68,7 +68,7 @@ def answer_frames(
     read: Callable[[bytes], bytes], requests: list[tuple[Link, bytes]], bytes_max: int
 ) -> list[bytes]:
     """Call `read` on the frame of each (link, frame) pair, and return its responses in order. Stops
-    once they have `bytes_max` bytes, which the last one may exceed."""
+    once the responses have `bytes_max` bytes, which the last one may exceed."""
 
 def count_requests(frames: Iterable[bytes]) -> int:
     """Return the total number of requests, or of responses, in these frames. Only the header of
@@ -77,12 +77,13 @@ def count_requests(frames: Iterable[bytes]) -> int:
 def pack_responses(
     header: bytes, requests: list[tuple[Link, bytes]], responses: list[bytes], bytes_max: int
 ) -> tuple[list[tuple[Link, bytes]], int, int]:
-    """Pack response frames into one `ClientResponse` body for each link.
+    """Pack response frames into one `ClientResponse` body for each client connection (link).
 
     `responses` are in the order of `requests`. `header` is the packed beginning of the message: its
     array header and sender. If all responses together exceed `bytes_max` bytes, each one gets a
     message of its own.
 
     Returns the messages with their links, the number of answered requests, and the number of empty
-    responses (b""), which are not sent. ValueError if there are not as many responses as requests.
+    responses (b""), which are not sent. Raises ValueError if there are not as many responses as
+    requests.
     """

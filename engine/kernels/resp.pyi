@@ -71,10 +71,11 @@ class RespStream:
         """Append an encoded reply to the output."""
 
     def output(self, size_max: int) -> bytes:
-        """Return the next bytes to send."""
+        """Return up to `size_max` bytes of the replies that are waiting to be sent. They stay in
+        the buffer until `discard_output` is called."""
 
     def discard_output(self, size: int) -> None:
-        """Remove bytes that were sent from the output."""
+        """Remove the first `size` bytes from the output buffer, after they have been sent."""
 
 class CommandBatch:
     """Requests from Redis connections that are sent to the store together, in one frame."""
@@ -105,8 +106,8 @@ class CommandBatch:
         """
 
     def fail(self, reply: bytes) -> tuple[list[Any], list[tuple[Any, None]], list[Any]]:
-        """Give up on this batch, and send `reply` to all connections that have commands in it.
-        Returns the same three lists as `on_response`, with None for each response."""
+        """Give up on this batch, and send `reply` to all connections that have commands in it. The
+        result has the same form as that of `on_response`, with None in place of each response."""
 
 class RequestBuffer:
     """Collects the requests of all Redis connections into frames for the store.

@@ -17,7 +17,8 @@ class KeyTypeError(TypeError):
     """The map function yielded a key that the job's key codec cannot encode."""
 
 class ValueTypeError(TypeError):
-    """map or combine yielded a value that msgpack cannot encode. The message has key and type."""
+    """Raised if a job's `map` or `combine` has yielded a value that msgpack cannot encode. The
+    message names the key, and the type of the value."""
 
 class GroupTable:
     """A map worker's buffer of pairs. It maps each key to the list of its values in insertion
@@ -31,7 +32,7 @@ class GroupTable:
 
         If `aggregation` is one of `engine.mapreduce.aggregations`, such as `Sum`, the table keeps
         partial results instead of all values. The function given to `combine` must then yield at
-        least one for each key.
+        least one partial result for each key.
         """
     @property
     def can_combine(self) -> bool:
@@ -86,7 +87,8 @@ class GroupTable:
     def combine(self, function: Callable[[Any, list[Any]], Iterable[tuple[Any, Any]]]) -> None:
         """Replace the values of each key with the values that function(key, values) yields.
 
-        Keys with a single value are not changed. ValueError if a pair has another key.
+        Keys with a single value are not changed. Raises ValueError if the function yields a pair
+        with another key.
         """
     def write_section(
         self,
@@ -102,7 +104,7 @@ class GroupTable:
         sorted by partition and encoded key. Then clear the table.
 
         `ranges`, if given, are the ascending boundaries between partitions: a key's partition is
-        the number of boundaries that are at most its encoding.
+        the number of boundaries that are less than or equal to the encoded key.
 
         Returns (offset, length, records) of each partition; `engine.storage.sorted_runs` documents
         the format. Raises OSError, for example for a full disk, or ValueError for an invalid result
@@ -118,11 +120,11 @@ def sort_key(key: Any) -> bytes:
     This is `encode_key("any", key)`."""
 
 class LargeGroup(Sequence[Any]):
-    """The values of one key, as a read-only list, if they do not fit into memory. They are read
+    """Read-only list of the values of one key, for when they do not fit into memory. They are read
     from the run files on demand.
 
-    It can be iterated any number of times. The first iteration is served by the running merge, and
-    later ones read the files again through one buffer. `len` counts without decoding.
+    The list can be iterated any number of times. The first iteration is served by the running
+    merge, and later ones read the files again through one buffer. `len` counts without decoding.
     `list(values)` and `sorted(values)` hold all values in memory. Each iteration creates new
     objects, so a change to a dict is not seen by the next iteration.
 
@@ -141,7 +143,7 @@ class GroupReader(Iterator[tuple[Any, Sequence[Any]]]):
     as a tuple.
 
     Reading a `LargeGroup` can raise DamagedBlock or OSError inside the job's code, which may catch
-    it. So the reader raises such an error again.
+    it. So that the error is not lost, the reader remembers it, and raises it again itself.
     """
 
     def __init__(
@@ -159,7 +161,7 @@ class GroupReader(Iterator[tuple[Any, Sequence[Any]]]):
     def __iter__(self) -> GroupReader: ...
     def __next__(self) -> tuple[Any, Sequence[Any]]: ...
     def check(self) -> None:
-        """Raise the DamagedBlock or OSError that ended reading, if any."""
+        """If reading the run files has failed, raise that DamagedBlock or OSError again."""
     def close(self) -> None:
         """Free the buffers. Call this before the files of the segments are closed."""
 

@@ -1,4 +1,4 @@
-"""Values of the types that msgpack lacks, as extension types, for the shuffle kernel.
+"""Encodes the types that msgpack lacks as msgpack extension types, for the shuffle kernel.
 
 | code | type | data |
 |---|---|---|
@@ -59,7 +59,8 @@ def is_instance(value: Any, module: str, name: str) -> bool:
 
 
 class ParquetStruct(dict[str, Any]):
-    """A struct of a Parquet input: a dict that a Parquet output writes as a struct again."""
+    """A value of Parquet's struct type: a dict that is written as a struct again if the job's
+    output is Parquet."""
 
     __slots__ = ()
 
@@ -165,7 +166,7 @@ def _find_dataclass(name: str) -> type:
 
 
 def all_classes() -> Iterator[type]:
-    """Yield the classes of this process."""
+    """Yield all classes that exist in this process."""
     seen, pending = set[int](), [object]
     for cls in pending:
         for subclass in type.__subclasses__(cls):

@@ -2,7 +2,8 @@
 (`ext/inputs/small_files.pyx`)."""
 
 def status_of(path: str) -> tuple[int, int, tuple[int, int, int]] | None:
-    """Return (mode, device, (size, modification time in ns, inode)), or None after any error."""
+    """Call `stat` on a file, and return (mode, device, (size, modification time in ns, inode)), or
+    None after any error."""
 
 def read_unchanged(path: str, size: int, mtime_ns: int, inode: int) -> bytes | None:
     """Read a whole file, and return its content if its size, modification time and inode still have

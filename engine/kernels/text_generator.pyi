@@ -33,7 +33,8 @@ class TextGenerator:
         * `letters`: the alphabet, as (lower case, upper case) in UTF-8. Both must have the same
           length.
         * `draw`: 256 indexes into `letters`, each repeated in proportion to its frequency.
-        * `accents`: the indexes of the accented letters. Of 256 words, `accented` get one of them.
+        * `accents`: the indexes of the accented letters. `accented` out of every 256 words get such
+          a letter.
         * `lengths`: the least and greatest length of a word, for ranks that have 0, 1, 2 … 32 bits.
         * `slots`: an alias table for drawing a word's rank. Each slot is (first rank, number of
           ranks, threshold out of 2^32, alternative slot).
@@ -50,12 +51,12 @@ class TextGenerator:
     def vocabulary(self) -> int:
         """Number of distinct words written so far, ignoring capitalization."""
     def begin_file(self, size: int) -> None:
-        """Begin a file of `size` bytes. It ends with a whole word and a line break."""
+        """Begin generating a file of `size` bytes. The file will end with a whole word and a line
+        break."""
     def fill(self, buffer: bytearray | memoryview) -> int:
-        """Write the next part of the file into `buffer`, of `BUFFER_BYTES_MIN` bytes or more.
-
-        Returns its size, 0 at the end of the file. GIL released.
-        """
+        """Write the next part of the file into `buffer`, which must have at least
+        `BUFFER_BYTES_MIN` bytes. Return the number of bytes written, or 0 at the end of the file.
+        Releases the GIL."""
     def sort(self, folded: bool = False) -> int:
         """Sort the distinct words written so far by their bytes, for `lines`, and return their
         number.

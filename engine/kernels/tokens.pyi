@@ -83,8 +83,8 @@ class FormCache:
         `replace` is passed on."""
 
 class NgramRule:
-    """Forms the n-grams of `shortest` to `longest` consecutive words, each from 1 to 8. An n-gram
-    never includes a stop word, or crosses a break such as a blank line."""
+    """Forms the n-grams of `shortest` to `longest` consecutive words. Both numbers are from 1 to 8.
+    An n-gram never includes a stop word, or crosses a break such as a blank line."""
 
     def __init__(
         self,
@@ -98,10 +98,12 @@ class NgramRule:
         crosses any line end."""
     def ngrams(self, tokens: bytes, first: int = 0) -> Iterator[bytes]:
         """Yield the n-grams in the output of a `Tokenizer` whose last word begins at byte `first`
-        or later. They come in pieces of the same format, with each n-gram in place of a word."""
+        or later. Each yielded piece holds several n-grams, separated as a `Tokenizer` separates
+        words."""
     def context(self, tokens: bytes) -> tuple[bytes, bool]:
-        """Return the shortest tokens that can replace `tokens` as the context of a following text,
-        so that it gives the same n-grams.
+        """Shorten `tokens`, the output of a `Tokenizer`, to the last words with which an n-gram
+        that ends in the following text may begin.
 
-        The second result is True if no earlier text could change that context.
+        Returns these words in the same format, and True if no text before `tokens` could change
+        them.
         """

@@ -74,8 +74,8 @@ class RecordBatch:
         """
 
     def put_missing_end(self, group: int, index: int, term: int) -> None:
-        """Append a record which says that a Raft group's log once reached `index` and `term`, but
-        has lost part of that to damage."""
+        """Append a record which says that a Raft group's log once reached `index` and `term`, and
+        that some of its entries were lost to damage."""
 
 def scan(
     data: bytes | bytearray | memoryview, start: int, seed: int, position: int, previous: int

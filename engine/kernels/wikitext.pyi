@@ -24,4 +24,5 @@ def unescape_xml(data: bytes) -> bytes | None:
     """
 
 def find_tags(data: bytes, tag: bytes) -> list[int]:
-    """Return all positions of `tag`, which is fast if its first byte is rare in `data`."""
+    """Return the offsets of all occurrences of `tag` in `data`. The search is fast if the tag's
+    first byte is rare in `data`."""

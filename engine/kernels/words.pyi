@@ -91,7 +91,8 @@ class WordTable:
         """
     def add_tokens(self, tokens: bytes, start: int = 0) -> int:
         """Count the words in the output of a `Tokenizer` (see `engine.kernels.tokens`), and the
-        documents in which each occurs. `start` and the result mean the same as for `add`.
+        documents in which each occurs. As with `add`, counting begins at `start`, and the result is
+        the position reached, which is before the end if the table is full.
 
         A document continues from one call to the next. Do not mix this with `add` or `count` in one
         table.
@@ -121,10 +122,11 @@ class WordTable:
         the format. Partitions are numbered from `partition` on. After an OSError, such as a full
         disk, the table is cleared too, so its words must be counted again.
 
-        The other arguments apply after `add_tokens`. `group` is written before each word.
-        `document` identifies the current document if other spills may have words of it too, so that
-        it is counted once. With `packs`, all words of a small group are written as one key, which
-        suits groups that occur in few spills.
+        The arguments `group`, `document` and `packs` apply only to a table that `add_tokens` has
+        filled. `group` is written before each word. `document` identifies the current document if
+        other spills may have words of it too, so that the merge counts that document only once for
+        each word. With `packs`, all words of a small group are written as one key, which suits
+        groups that occur in few spills.
         """
     def clear(self) -> None: ...
 

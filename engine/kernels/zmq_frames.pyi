@@ -19,8 +19,8 @@ class FrameSocket:
     idle: bool
     """True if the last poll found no message on this socket, and it has not been used since.
 
-    The arrival of a message does not clear this flag, so code that relies on it must reset it at
-    once.
+    The arrival of a message does not clear this flag, so code that skips a read because of the flag
+    must clear it at once.
     """
     malformed: int
     """Number of messages that were dropped because they did not have exactly one frame. The code
@@ -56,10 +56,13 @@ class FrameSocket:
         routes: dict[Any, tuple[bytes, int]],
         responses: list[tuple[Any, bytes]],
     ) -> list[tuple[int, int]]:
-        """Send (link, body) pairs through a ROUTER socket, in envelopes of this kind.
+        """Send responses to clients through a ROUTER socket. Each is given as (link, body), where
+        the link identifies a client's connection, and is sent in an envelope for the message type
+        `kind`.
 
-        `routes` maps each link to its route and number. Returns (number, errno) for each response
-        that could not be sent, and (0, 0) for each unknown link. Bodies must fit in an envelope.
+        `routes` maps each link to its ZeroMQ route and its link number. Returns (number, errno) for
+        each response that could not be sent, and (0, 0) for each unknown link. Bodies must fit in
+        an envelope.
         """
 
 def next_pause(pause: int, contended: bool) -> int:
@@ -84,25 +87,27 @@ class Poller:
     """
 
     spin_count: int
-    """Number of waits that began with busy polling."""
+    """Number of calls of `poll` that began to wait by busy polling, and not by sleeping."""
     may_spin: bool
 
     def __init__(self, spin_us: int = 0, short_wait_us: int = 1000) -> None: ...
     def __len__(self) -> int: ...
     def add(self, source: FrameSocket | int) -> None: ...
     def remove(self, source: FrameSocket | int) -> None:
-        """Remove a source. ValueError if it was not added."""
+        """Stop polling a socket or descriptor. Raises ValueError if it was not added."""
 
     def descriptors(self) -> list[int]:
-        """Return the descriptors of all sources, in any order."""
+        """Return the file descriptors of everything that was added to the poller, in any order."""
 
     def poll(
         self, milliseconds: int, excluded: Sequence[FrameSocket | int] = ()
     ) -> list[FrameSocket | int]:
-        """Wait until a source is readable and return all readable ones.
+        """Wait until at least one of the added sockets and descriptors is readable, and return all
+        readable ones.
 
-        Returns an empty list after the timeout or when a signal arrives. The `excluded` sources,
-        each listed once, are not checked in this call. OSError, ValueError.
+        Returns an empty list after the timeout, or when a signal arrives. Those in `excluded`,
+        which must have no duplicates, are not checked in this call. May raise OSError or
+        ValueError.
         """
 
 class HeartbeatThread:
@@ -110,15 +115,16 @@ class HeartbeatThread:
     one long iteration.
 
     The loop's thread creates this object, and calls `begin_work` and `end_work` around each
-    iteration. The frames are sent after each `interval` of nanoseconds in which that thread has
-    used the CPU, until it has used `cpu_time_max` in one iteration. So heartbeats stop if the loop
-    is blocked, or caught in an endless loop. The thread never takes the GIL. Creating it may raise
-    OSError.
+    iteration. The frames are sent every `interval` nanoseconds, provided that the loop's thread has
+    used the CPU during that interval, and has not yet used `cpu_time_max` in this iteration. So
+    heartbeats stop if the loop is blocked, or caught in an endless loop. The heartbeat thread never
+    takes the GIL. Creating it may raise OSError.
     """
 
     def __init__(self, interval: int, cpu_time_max: int) -> None: ...
     def set_frame(self, socket: FrameSocket, frame: bytes) -> None:
-        """Set the heartbeat frame to send on a socket that is not routed. b"" removes it.
+        """Set the heartbeat frame to send on a socket, which must not be a ROUTER socket. b""
+        removes the frame.
 
         While a socket has a frame, it must be used only through its `FrameSocket`, and must not be
         closed. Raises ValueError for an unsuitable socket.
