@@ -39,9 +39,9 @@ def capture_state(
 ) -> ProgramState:
     """Return the code and values that workers need from this program to run the job `cls`.
 
-    `is_command` is True if `main` has started the job, and not `run`. `reads_objects` is True if an
-    input is a list or table in the program's memory. Raises NotForWorkers if something that the job
-    needs cannot be sent.
+    `is_command` is True if the program has started the job by calling `main`, and False if by
+    calling `run`. `reads_objects` is True if an input is a list or table in the program's memory.
+    Raises NotForWorkers if something that the job needs cannot be sent.
     """
     module = sys.modules.get(cls.__module__) or sys.modules["builtins"]
     reads_pairs = reads_objects or cls.records in ("pairs", "auto")
@@ -63,7 +63,8 @@ def capture_state(
 
 
 class _JobCode:
-    """A job's class and its module, for which `collect` chooses between importing and rebuilding.
+    """Decides whether workers import the module of a job's class or get its contents from the
+    program (*rebuild* it), and collects what they need for that.
 
     `reads_pairs` is True if the job's input may hold instances of the program's dataclasses.
     """
@@ -74,15 +75,17 @@ class _JobCode:
         self._cls, self._module = cls, module
         self._reads_pairs, self._on_spark = reads_pairs, on_spark
         self._class_name, _, step = cls.__qualname__.partition(STEP_MARK)
-        """Qualified name of the class that the user wrote: for a step, that of its pipeline."""
+        """Qualified name of the class that the user wrote. If the job is a step of a pipeline, this
+        is the name of the pipeline."""
         self._is_step = bool(step)
 
     def collect(self, *, prefers_import: bool) -> Collector:
         """Choose how workers get the job's module, and collect what they need for that.
 
-        An ordinary module is always imported. A script is rebuilt, and imported only if some value
-        cannot be sent, since the import creates that value in the worker. With `prefers_import`, a
-        script is imported whenever that is possible.
+        An ordinary module is always imported. A script is normally rebuilt from code and values
+        that the program sends. If one of these cannot be sent, the script is imported instead, if
+        possible, since the import creates that value in the worker. With `prefers_import`, a script
+        is imported whenever that is possible.
         """
         name = self._module.__name__
         if name.startswith(JOB_PREFIX) or not must_rebuild(name):
@@ -139,8 +142,12 @@ class _JobCode:
 
 
 def _configures_libraries(module: ModuleType, found: Collector) -> bool:
-    """Return whether workers must import the main script, although they rebuild it, because its top
-    level configures a library, as `pandas.set_option(...)` does."""
+    """Return whether workers must also import the main script, although its contents are sent to
+    them.
+
+    They must if its top level configures a library, as `pandas.set_option(...)` does, and if
+    importing it is safe.
+    """
     if module.__name__ != "__main__" or not found.is_rebuilt("__main__"):
         return False
     script = Script(module)
@@ -186,7 +193,8 @@ def _possibly_changed(found: Collector) -> list[str]:
 
 def _warnings(found: Collector, changed: list[str]) -> Iterator[str]:
     """Yield a warning for each random generator that all workers get in the same state, and for
-    each variable in `changed`, which workers re-create although the program may have changed it."""
+    each variable in `changed`. Workers re-create these variables by an import, and so miss any
+    change that the program has made to them."""
     for name in dict.fromkeys(found.generators):
         yield (
             f"each worker has a copy of {name}, and so draws the same random numbers; create it "

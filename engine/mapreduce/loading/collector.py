@@ -127,8 +127,9 @@ class Collector:
         """Module and dotted name of each variable in `values` that could not be encoded
         completely."""
         self._objects = {ASSIGNMENTS_KEY: self.encoder.objects}
-        """The list of objects that each encoder has written, for finding the objects that several
-        variables share. The keys are those of `Sharing.links`."""
+        """For each encoder, the list of the objects that it has written. The lists are compared to
+        find the objects that several variables share. They have the same keys as `Sharing.links`.
+        """
 
     @cached_property
     def assignments(self) -> list[tuple[str, list[bytes]]]:
@@ -215,7 +216,8 @@ class Collector:
         return bool(unseen)
 
     def _add_registrations(self) -> bool:
-        """Add the `ABC.register` calls that the job needs; return whether there were new ones."""
+        """Add the calls `base.register(cls)` on abstract base classes that workers must repeat for
+        this job. Return whether any of them was new."""
         pairs = [pair for pair in virtual_subclasses() if self._needs_registration(*pair)]
         unseen = [
             (base, cls) for base, cls in pairs if self._first_time("registration", base, id(cls))
@@ -369,7 +371,7 @@ class Collector:
         it.
 
         If the module is a library, the variable is added only if it is a submodule, or if the
-        program has monkey-patched it.
+        program has monkey-patched that variable.
         """
         value = vars(module)[name]
         if self._is_user_code(module.__name__):
@@ -412,8 +414,9 @@ class Collector:
             self._set(home, path, value, is_optional)
 
     def _set(self, home: Any, path: str, value: Any, is_optional: bool = False) -> None:
-        """Encode a variable. It goes into `values` if workers import its module and can compare it
-        with their own value. Otherwise it goes into `assignments`."""
+        """Encode a variable. It goes into `values` if workers import its module, and so have a
+        value of their own to compare with the program's. Otherwise, or if it refers to code that
+        workers do not import, it goes into `assignments`."""
         is_imported = not isinstance(home, dict) and not self.is_rebuilt(home.__name__)
         if is_imported and self._set_imported(home, path, value, is_optional):
             return
@@ -521,7 +524,8 @@ def _public_names(space: dict[str, Any]) -> list[str]:
 
 
 def _class_attributes(cls: type) -> dict[str, Any]:
-    """Return the attributes of a class that a program may set."""
+    """Return the attributes that a class defines itself, without Python's internal ones such as
+    `__dict__`. Special methods that are written in Python are included."""
     return {
         name: value
         for name, value in vars(cls).items()
@@ -533,8 +537,9 @@ def _settable_attributes(value: Any, is_sent: bool) -> dict[str, Any]:
     """Return the attributes and closure variables of an object that are sent one by one, so that a
     worker can set them on its own instance of the object.
 
-    `is_sent` is True if the object was encoded completely. Then only a function has anything left
-    to send, since it is encoded by its name alone.
+    `is_sent` is True if the object was encoded completely. The result is then empty, unless the
+    object is a function: a function is encoded by its name alone, so its attributes and closure
+    must still be sent.
     """
     if isinstance(value, (staticmethod, classmethod)):
         value = value.__func__

@@ -48,11 +48,12 @@ class CannotSend(Exception):
 
 
 class DefinitionEncoder(Encoder):
-    """Encoder that sends a function or class with its code if a worker cannot import it: if it has
-    no global name, or if `is_rebuilt` returns True for its module.
+    """Encoder that sends a function or class with its code if a worker cannot import it. That is
+    the case if it has no global name, or if `is_rebuilt` returns True for its module.
 
-    Raises CannotSend for an object that cannot be encoded. If the bytes are only for a digest, it
-    writes a description of that object instead, and it leaves line numbers out of code.
+    Raises CannotSend for an object that cannot be encoded. If the bytes are only for a digest, the
+    encoder writes a description of that object instead of raising, and leaves line numbers out of
+    code.
     """
 
     def __init__(
@@ -78,7 +79,7 @@ class DefinitionEncoder(Encoder):
         return module_of(function) or self._spaces.setdefault(id(space), stand_in)
 
     def has_sent(self, function: FunctionType) -> bool:
-        """Return whether a function was encoded."""
+        """Return whether this encoder has already encoded a function."""
         return id(function) in self._memo
 
     def _recipe(self, value: Any) -> Recipe | tuple[str, str]:

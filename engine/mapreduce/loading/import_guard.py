@@ -7,7 +7,8 @@ detected through Python's audit events. SQLite databases are read-only during th
 
 A thread or forked process that runs the user's code could change anything later. Starting one
 therefore aborts the import too, provided that the job can fall back to running in the user's
-program. If it cannot, the worker only prints a notice, since the thread may be harmless.
+program. If the job cannot fall back, the worker only prints a notice, since the thread may be
+harmless.
 
 This protects against mistakes. It is not a sandbox.
 """
@@ -344,8 +345,9 @@ def _is_command_of_user() -> bool:
     """Return whether the subprocess that is being started counts as a side effect of the user's
     code.
 
-    It does not if a library starts it, since libraries run commands to inspect the system. Nor does
-    `Popen` with a pipe as stdin count: that starts a helper to which the job will send data.
+    Two kinds do not count: a subprocess that a library starts, since libraries run commands to
+    inspect the system, and one with a pipe as stdin, since that is a helper to which the job will
+    send data.
     """
     is_filter = False
     for frame in _frames():

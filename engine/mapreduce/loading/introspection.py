@@ -32,7 +32,8 @@ def is_user_module(module: str | None) -> bool:
 
 
 def find_by_name(module: str, path: str) -> Any:
-    """Return the object with this name in an imported module, or `MISSING`."""
+    """Return the object with the dotted name `path` in a module, or `MISSING` if there is none or
+    the module is not imported."""
     found: Any = sys.modules.get(module, MISSING)
     for name in path.split("."):
         found = getattr(found, name, MISSING)
@@ -79,8 +80,8 @@ def has_sendable_attributes(value: Any) -> bool:
     """Return whether an object's `__dict__` is its whole state, so that its attributes can be sent
     one by one if the object itself cannot be sent.
 
-    Only namespaces and instances of the user's classes qualify, and not if they have slots or, like
-    a subclass of `dict`, separate items.
+    Only namespaces and instances of the user's classes qualify, provided that they have no slots,
+    and hold no items outside their `__dict__`, as a subclass of `dict` does.
     """
     kind = type(value)
     if not is_user_module(kind.__module__):

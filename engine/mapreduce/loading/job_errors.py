@@ -43,7 +43,8 @@ that `sys.exit` in a job fails the current record and does not end the worker.""
 
 
 class MethodFailed(Exception):
-    """A method of the job failed for a key; `__cause__` is the job's exception."""
+    """Raised if a method of the job has failed while it processed a key. `__cause__` is the
+    exception that the method has raised."""
 
     def __init__(self, method: str, line: int = 0) -> None:
         super().__init__(method)
@@ -173,7 +174,8 @@ def describe_cause(method: str, error: BaseException) -> str:
 
 
 def user_traceback(error: BaseException) -> str:
-    """Return the traceback without the engine's own frames; "" if there are no others."""
+    """Return the text of an error's traceback without the engine's own frames, or "" if it has no
+    frames of the user's code."""
     if not _user_frames(error):
         return ""
     from traceback import StackSummary, TracebackException
@@ -189,7 +191,8 @@ def user_traceback(error: BaseException) -> str:
 
 
 def user_location(error: BaseException) -> str:
-    """Return `FILE, line N` of the last frame in the user's own code, or ""."""
+    """Return `FILE, line N` for the innermost frame of an error's traceback that is in the user's
+    own code, or "" if there is none."""
     frames = [frame for frame in _user_frames(error) if is_user_file(frame.filename)]
     return f"{frames[-1].filename}, line {frames[-1].lineno}" if frames else ""
 
@@ -209,7 +212,8 @@ def _error_location(job: Job, method: str, error: BaseException, line: int) -> t
 
 
 def _user_frames(error: BaseException) -> list[FrameSummary]:
-    """Return the frames of the job and of the functions that it calls."""
+    """Return the frames of an error's traceback that belong to the job's code, and to the functions
+    that it calls."""
     from traceback import extract_tb
 
     frames = extract_tb(error.__traceback__)

@@ -37,7 +37,8 @@ _importing: list[tuple[int, str]] = []
 
 
 def load_job(app: str, options: tuple[tuple[str, str], ...] = ()) -> Job:
-    """Return the job named `app` with these options. Raises the errors of `load_class`."""
+    """Create an instance of the job named `app` with these options. Raises the errors of
+    `load_class`."""
     return create_job(load_class(app), app, options)
 
 
@@ -149,7 +150,7 @@ def _is_list_of_paths(value: Any) -> bool:
 
 
 def _constructor_failed(error: BaseException, app: str) -> JobFailed:
-    """Return the error message for an exception in the job's `__init__`."""
+    """Return the JobFailed error that explains an exception in the job's `__init__`."""
     from engine.mapreduce.loading.job_errors import describe_cause, user_location, user_traceback
 
     if isinstance(error, TypeError) and not user_traceback(error):  # __init__ was not called
@@ -186,8 +187,8 @@ def _convert_option(app: str, name: str, text: str, default: Any) -> Any:
 def is_native(cls: type[Job]) -> bool:
     """Return whether a compiled kernel runs this job instead of its Python methods.
 
-    That is False for a subclass of such a job that adds methods or hooks, since the kernel would
-    not call them.
+    The result is False if the user has subclassed a kernel's job and added methods or hooks, since
+    the kernel would not call them.
     """
     for base in cls.__mro__:
         if "native" in vars(base):
@@ -199,7 +200,8 @@ def is_native(cls: type[Job]) -> bool:
 
 
 def preload(app: str) -> None:
-    """Import a built-in job, so that processes forked from this one have it already."""
+    """If `app` is a built-in job, import it, so that processes forked from this one need not import
+    it again."""
     from engine.mapreduce.apps import BUILT_IN
 
     if app in BUILT_IN:
@@ -269,8 +271,8 @@ class _ImportEnded(BaseException):
 
 
 def end_import_of(job: type[Job] | str) -> None:
-    """Stop the import if the engine is importing a job's file and that file calls `run`; otherwise
-    do nothing.
+    """Stop the engine's import of a job's file when the top level of that file calls `run`. Does
+    nothing if no such import is in progress.
 
     The job's class is already defined at that point, and the import must not start the job again.
     Raises UsageError if the job's module is being imported by its name, since that import cannot be
@@ -322,7 +324,8 @@ def _import_file(path: str) -> ModuleType:
 
 
 def _run_import(module: str, app: str, load: Callable[[], object]) -> None:
-    """Import a job's module with `load`; convert its exceptions to errors with their location."""
+    """Import a job's module by calling `load`. An exception during the import is converted to an
+    EngineError, which says where in the user's code it was raised, or which module is missing."""
     _importing.append((get_ident(), module))
     try:
         load()

@@ -50,8 +50,8 @@ only given if the method takes a parameter `context` or `ctx`."""
 
 
 def check_names(cls: type[Job], where: str) -> None:
-    """Raise UsageError if a method has `@hook` but not the name of a hook, or if a hook is not a
-    method that the engine can run."""
+    """Raise UsageError if a method is marked with `@hook` although no hook has its name, or if one
+    of the job's hooks is not a method that the engine can run."""
     hooks = hooks_of(cls)
     for name, member in own_members(cls):
         if name in hooks:

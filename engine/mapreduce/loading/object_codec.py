@@ -175,7 +175,8 @@ class Encoder:
         self._is_library_type: Callable[[Any], bool] = cache(self._is_of_library)
 
     def encode(self, value: Any) -> list[bytes]:
-        """Return the bytes of a value in chunks, since they may be gigabytes."""
+        """Encode a value, and return its bytes as a list of chunks, since they may be gigabytes in
+        all."""
         self._chunks, self._label = [], ""
         stack = self._stack
         self._push(iter([value]), None)
@@ -229,7 +230,7 @@ class Encoder:
         self.objects.items.append(value)
 
     def _write_buffer(self, data: bytes | memoryview) -> None:
-        """Write msgpack's `bin 32` without copying the data."""
+        """Write `data` as a msgpack byte string (the type `bin 32`), without copying it."""
         self._chunks += b"\xc6" + len(data).to_bytes(4), data
 
     def _write_new(self, value: Any, pushed: int, *operation: Any, may_share: bool = True) -> bool:
@@ -250,7 +251,8 @@ class Encoder:
     # --- containers ---
 
     def _write_flat(self, value: Any) -> bool:
-        """Write a container with one call of msgpack; return False if that is impossible."""
+        """Try to write a container of plain data with one call of msgpack, which is faster than
+        item by item. Return whether that was possible."""
         kind = type(value)
         atoms = [*value, *value.values()] if kind is dict else value
         if not is_plain(atoms, ATOMS):
@@ -317,8 +319,8 @@ class Encoder:
         self._write_new(value, 0, Op.NAME, module, path, place, may_share=False)
 
     def _may_share(self, value: Any) -> bool:
-        """Return whether a worker may restore the sharing of this object with other variables. That
-        holds for everything except the arrays inside a copy-on-write pandas object."""
+        """Return whether variables that share this object in the program may share it in a worker
+        too. That holds for everything except the arrays inside a copy-on-write pandas object."""
         if not is_array(value):
             return True
         return not is_copied_on_write(outer.value for outer in self._stack[-_FRAME_DEPTH_MAX:])
@@ -364,7 +366,8 @@ class Encoder:
         return (module, name) if name else None
 
     def _name(self, value: Any, path: str, module: str = "") -> tuple[str, str]:
-        """Return the module and name under which a worker finds an object. Raises LookupError."""
+        """Return the module and name under which a worker finds an object. Raises LookupError if
+        the object cannot be found by any name."""
         self._on_reference(value)
         module = module or getattr(value, "__module__", None) or type(value).__module__
         found = find_by_name(module, path) if path else sys.modules.get(module)
@@ -458,7 +461,8 @@ class Decoder:
         self._stack: list[Any] = []
 
     def decode(self, data: bytes) -> Any:
-        """Return the next value. Raises `LocalObjectMissing`, or what a constructor raises."""
+        """Decode the next value from `data`, and return it. Raises `LocalObjectMissing`, or any
+        exception that the constructor of a decoded object raises."""
         options = {"strict_map_key": False, "unicode_errors": "surrogatepass"}
         for item in msgpack.Unpacker(BytesIO(data), max_buffer_size=len(data) + 1, **options):
             if type(item) is list:

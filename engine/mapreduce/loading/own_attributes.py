@@ -46,8 +46,9 @@ def mentions(members: Members, name: str) -> bool:
 def has_alias(members: Members, name: str) -> bool:
     """Return whether another class attribute of a job refers to the attribute `name`.
 
-    If `name` is a method, another attribute must be that method, or a list, tuple or dict that
-    holds it. If `name` is a list of strings, another list, tuple or dict must contain all of them.
+    A method counts as referred to if another attribute is the same method, or is a list, tuple or
+    dict that holds it. A list of strings counts as referred to if another list, tuple or dict
+    contains all of these strings.
     """
     value = dict(reversed(members)).get(name)
     others = [member for key, member in members if key != name]

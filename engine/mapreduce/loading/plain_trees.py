@@ -1,8 +1,10 @@
 """Fast path that encodes a large nested container, such as parsed JSON, with one call of msgpack.
 
 A *tree* consists only of dicts, lists, tuples and *atoms* (None, numbers, strings and bytes), and
-has no container twice. A *level* is the list of all its objects at one depth. In `[{"a": 1}, {"a":
-2}]`, the first level has the two dicts, and the second has their values and keys, `1, 2, "a"`.
+no container object occurs in it twice. Only short tuples may repeat (see `SHARED_TUPLE_MAX`).
+
+A *level* is the list of all objects at one depth of a tree. In `[{"a": 1}, {"a": 2}]`, the first
+level has the two dicts, and the second has their values and keys, `1, 2, "a"`.
 """
 
 from __future__ import annotations
@@ -73,11 +75,12 @@ def is_plain(items: Collection[Any], allowed: set[Any]) -> bool:
 
 
 def pack_tree(value: Any, known: KeysView[int]) -> tuple[bytes, list[list[Any]]] | None:
-    """Encode a large nested container. Return its bytes, and one list of its objects for each
-    depth, the deepest first.
+    """Encode a large nested container. Return its bytes, and a list of its objects for each depth,
+    starting with the deepest.
 
     Returns None if this fast path does not apply: the container is small or too deep, holds
-    anything but plain data, or holds a container that occurs twice or whose `id` is in `known`.
+    anything but plain data, or holds a container that occurs twice or whose `id` is in `known`. The
+    last two conditions do not apply to tuples of up to `SHARED_TUPLE_MAX` items.
     """
     if len(value) < ITEMS_MIN:
         return None
@@ -107,8 +110,8 @@ def _pack(value: Any) -> bytes:
 def unpack_tree(data: bytes, link_all: Callable[[list[Any]], bool]) -> Any:
     """Decode the container that `pack_tree` has encoded.
 
-    `link_all` is called with the objects of each depth, and replaces those that other variables
-    share; see `Linker.link_all`.
+    `link_all` is called with the objects of each depth, and replaces each duplicate of a shared
+    object by the one that the worker already has; see `Linker.link_all`.
     """
     value = msgpack.unpackb(
         data,
@@ -123,8 +126,9 @@ def unpack_tree(data: bytes, link_all: Callable[[list[Any]], bool]) -> Any:
 
 
 def _link_contents(level: list[Any], link_all: Callable[[list[Any]], bool]) -> bool:
-    """Replace the objects inside the containers of `level`, at any depth, by the objects that other
-    variables share. Return whether anything was replaced.
+    """Restore shared references inside the containers of `level`, at any depth: replace each
+    decoded duplicate by the object that the worker already has. Return whether anything was
+    replaced.
 
     If so, the containers in `level` are rebuilt, since tuples and dict keys cannot be changed in
     place.

@@ -40,8 +40,8 @@ def get_settings() -> dict[str, Any]:
 
 
 def result_settings() -> dict[str, Any]:
-    """Return the process-wide settings that can change a job's results, under names for messages,
-    such as "the locale".
+    """Return the process-wide settings that can change a job's results. Each key is the name by
+    which messages refer to a setting, such as "the locale".
 
     Settings at their default value are left out, so that merely importing a module does not change
     the result.
@@ -114,7 +114,8 @@ def _handler_target(logging: Any, handler: Any) -> str:
 
 
 def apply_settings(settings: dict[str, Any]) -> None:
-    """Apply the settings of another process to this one."""
+    """Apply to this process the settings of the standard library that `get_settings` has returned
+    in another process."""
     sys.setrecursionlimit(settings["recursion"])
     sys.set_int_max_str_digits(settings["digits"])
     if "dialects" in settings:

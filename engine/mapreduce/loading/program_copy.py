@@ -87,7 +87,9 @@ def _is_read_in_order(value: Any) -> bool:
 
 
 def _may_use(handle: Any, descriptors: set[int]) -> bool:
-    """Return whether an object may use one of these descriptors."""
+    """Return whether a file object or connection may use one of these file descriptors. If the
+    object has no method `fileno`, the answer is True, unless it is a SQLite connection or cursor
+    without a database file."""
     if hasattr(type(handle), "fileno"):
         return _descriptor_of(handle) in descriptors
     return _database_files(handle) != []
@@ -148,7 +150,7 @@ class ProgramCopy:
     def fork(self, title: str, run: Callable[[], None]) -> Fork:
         """Fork the zygote, the process from which all workers are forked, and call `run` in it.
 
-        Raises NotForWorkers if this replaces a zygote that was killed, and the program has
+        A second call replaces a zygote that was killed. It raises NotForWorkers if the program has
         meanwhile started a thread that a fork would lack.
         """
 

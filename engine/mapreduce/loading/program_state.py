@@ -144,8 +144,8 @@ class ProgramState(Record):
     class. One `DefinitionEncoder` has written them all, so they must be decoded in order.
     """
     runs_file: bool = False
-    """True if the worker also imports the job's script although it rebuilds that module, because
-    the script's top level configures libraries."""
+    """True if the worker must also import the job's script, although the script's contents are sent
+    to it. That is necessary if the script's top level configures libraries."""
     imports: Sequence[str] = ()
     """Names of the modules that the job refers to and that workers import, as opposed to rebuilding
     them."""
@@ -183,7 +183,8 @@ class ProgramState(Record):
         return self._assign_all(Decoder(job, linker=Linker(shared, ASSIGNMENTS_KEY)))
 
     def _assign_all(self, decoder: Decoder) -> type[Job] | None:
-        """Perform the assignments; return the job's class if it is among them."""
+        """Decode each item of `assignments`, and set the variable that it names. Return the job's
+        class if it is one of the items, and otherwise None."""
         cls = None
         for label, data in self.assignments[1:]:
             with _setting(label):
@@ -283,7 +284,8 @@ class _ImportedVariables:
 
 
 def _check_optional(path: str, variable: Variable) -> None:
-    """Raise NotForWorkers unless the job can run although this variable could not be set."""
+    """Handle a variable that the worker could not set: raise NotForWorkers, unless the variable is
+    optional. A value that was too large to send always raises."""
     if variable.digest:
         raise NotForWorkers(
             f"uses {path}, a value of type {variable.kind} and over {SENT_BYTES_MAX >> 20} MB "
@@ -317,7 +319,8 @@ def _find_owner(home: Any, path: str) -> tuple[Any, str]:
 
 @contextmanager
 def _setting(name: str) -> Iterator[None]:
-    """Turn any error in the block into NotForWorkers that names this variable."""
+    """Convert any exception in the `with` block to a NotForWorkers error which says that workers
+    cannot set the variable `name`."""
     try:
         yield
     except (Exception, SystemExit) as error:  # the user's constructors may raise anything

@@ -91,7 +91,9 @@ class RandomStates:
         return workers > 1 or self._earlier_jobs[generator] > 0
 
     def enter_worker(self, number: int) -> None:
-        """Prepare the generators in the worker with this number, before it creates the job."""
+        """Prepare the random generators in worker `number`, before it creates the job. Those that
+        the program has not seeded get a new seed now. Those that it has seeded are registered for
+        `diverge`, except in the first worker of the first job."""
         for generator, state in self._states.items():
             generator.setstate(state)
         for generator in self._generators:

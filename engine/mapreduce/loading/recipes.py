@@ -116,11 +116,11 @@ def object_recipe(value: Any) -> Recipe | str:
 
 
 def sharing_recipe(value: Any) -> Recipe | str:
-    """Return the recipe that re-creates an object, as `object_recipe` does, but without copying a
-    dict that the object exposes.
+    """Return the recipe (the calls) that re-creates an object, such that other variables can still
+    share a dict that belongs to the object.
 
-    The object's `__dict__`, or the dict behind a view such as `d.keys()`, is sent as an object of
-    its own, because other variables may refer to it too.
+    That dict is the object's `__dict__`, or the dict behind a view such as `d.keys()`.
+    `object_recipe` would copy its items, whereas this recipe refers to the dict itself.
     """
     kind = type(value)
     if kind in _DICT_VIEWS:

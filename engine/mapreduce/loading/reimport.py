@@ -46,7 +46,8 @@ def is_importable(module: ModuleType) -> bool:
 
 
 def _is_edited(module: ModuleType) -> bool:
-    """Return whether a function of the module was changed in its file after the import."""
+    """Return whether the source of one of a module's functions was edited after this process
+    imported the module."""
     if type(module.__loader__) is not SourceFileLoader:
         return False
     values = list(vars(module).values())
@@ -79,7 +80,8 @@ class Script:
 
     @property
     def can_run_in_worker(self) -> bool:
-        """Return whether the module has a file, and its import would not use Spark."""
+        """Return whether a worker can run the module's top level: the module must have a source
+        file, and its top level must not use Spark."""
         if not self._body or not os.path.isfile(self._module.__file__ or ""):
             return False
         names = _names(self._statements)
@@ -134,7 +136,8 @@ class Script:
             wanted |= _names(more)
 
     def defines(self, path: str) -> bool:
-        """Return whether an import would define the class with this qualified name."""
+        """Return whether importing this script would define the class with the qualified name
+        `path`."""
         if "<" in path:  # as in `main.<locals>.Count`
             return False
         nodes = (*self._body, *_walk(self._statements))

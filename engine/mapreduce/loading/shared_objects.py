@@ -83,7 +83,7 @@ class ObjectList:
         return outside, inside
 
     def at(self, positions: list[int]) -> Iterator[Any]:
-        """Return the objects at these positions."""
+        """Return the objects at these indexes of the list."""
         return map(self.items.__getitem__, positions)
 
 
@@ -123,11 +123,11 @@ def find_sharing(lists: Mapping[str, ObjectList]) -> Sharing:
 
 
 def _cells_with_identity(objects: ObjectList, cells: list[int], named: dict[int, Any]) -> list[int]:
-    """Return those indexes in `cells`, the items of very large tables, whose identity a worker must
-    restore.
+    """Select the items of very large tables whose identity a worker must restore. `cells` has their
+    indexes in `objects`, and the result is a subset of it.
 
-    These are containers, NaN, and objects that also occur outside of such tables. `named` has the
-    latter, by `id`.
+    Containers and NaN are selected, and so are objects that also occur outside of such tables.
+    `named` has the latter, by `id`.
     """
     return [
         position
@@ -145,8 +145,8 @@ def _is_interned(value: Any) -> bool:
 
 
 def _links(positions: list[int], groups: list[int | None]) -> tuple[bytes, bytes]:
-    """Drop the positions whose group is None, and return the other positions and their groups as
-    two packed arrays."""
+    """Pack the indexes of shared objects (`positions`) and their group numbers into two arrays. An
+    index whose group is None is not shared, and is left out."""
     linked = array("I", compress(positions, groups))
     return linked.tobytes(), array("I", filter(None, groups)).tobytes()
 
@@ -168,8 +168,8 @@ class SharedObjects:
         return array("I", positions), array("I", groups)
 
     def resolve(self, group: int, made: Any) -> Any:
-        """Return the one object that this worker uses for a group of shared references. If the
-        group has none yet, the newly decoded object `made` becomes it."""
+        """Return the object to which all references with this group number must lead in the worker.
+        If there is none yet, the newly decoded object `made` is registered as that object."""
         if group == _INTERNED:
             return sys.intern(made)
         if group in self._sharing.views and group not in self.by_group:
@@ -180,9 +180,9 @@ class SharedObjects:
         return self.by_group.setdefault(group, made)
 
     def adopt(self, key: str, objects: list[Any]) -> bool:
-        """Register the `objects` in the worker's own value of the variable `key` as the shared
-        ones, so that variables decoded later refer to them. That value must be equal to the
-        program's.
+        """Make the variables that are decoded later share objects with the worker's own value of
+        the variable `key`, as they do in the program. `objects` lists the objects in that value,
+        which must be equal to the program's.
 
         Returns False, and changes nothing, if the worker has separate objects where the program has
         one.

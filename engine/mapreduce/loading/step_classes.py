@@ -35,15 +35,15 @@ class Place(Record):
     inside it."""
     loop: type[Loop] | None = None
     """The loop that contains the step, or None. If a pipeline lists one loop twice, each occurrence
-    has a separate subclass here."""
+    is represented by a subclass of its own."""
     loop_steps: range = range(0)
     """The indexes, among all steps of the pipeline, of the steps in the loop that contains this
     step."""
     reads_input: bool = False
     """True if the step reads the pipeline's input, and not the pairs of another step."""
     further: Any = None
-    """For a join whose left side is an earlier step or an additional input of the pipeline, the
-    `left_input` that the user has declared. None for other steps."""
+    """The `left_input` that the user has declared for this step, if the step is a join whose left
+    side is an earlier step or an additional input of the pipeline. Otherwise None."""
 
 
 def place_of(job: Job | type[Job]) -> Place | None:

@@ -47,7 +47,8 @@ class TableDigest:
             self.hash.update(self._pack(atoms[start : start + _SLICE_ITEMS]))
 
     def _add_column(self, column: list[Any]) -> None:
-        """Hash the type of each object, and then the objects of each type together."""
+        """Hash a list of objects: first the type of each object, and then, type by type, all
+        objects of that type at once."""
         if ATOMS.issuperset(map(type, column)):
             self._add_atoms(column)
             return
@@ -114,7 +115,8 @@ def _has_time_zones(objects: list[Any]) -> bool:
 
 
 def _is_plain_class(kind: type) -> bool:
-    """Return whether this is a class of the user whose `__getstate__` returns the whole state."""
+    """Return whether this is one of the user's classes, and does not customize how it is pickled,
+    so that `__getstate__` returns the whole state of its instances."""
     if not is_user_module(kind.__module__) or kind in copyreg.dispatch_table:
         return False
     return all(getattr(kind, name) is getattr(object, name) for name in _COPY_METHODS)

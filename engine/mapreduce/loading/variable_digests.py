@@ -159,7 +159,8 @@ class _VariableEncoder(DefinitionEncoder):
         self._is_in_table = False
 
     def digest(self, value: Any, earlier: str) -> str:
-        """Return the digest of a value, combined with an earlier digest of the same name."""
+        """Return the hash of a variable's value. `earlier` is the hash of another variable with the
+        same name, or "", and is included in the result."""
         self._memo.clear()
         self.objects.truncate(0)
         self.local_objects.clear()
@@ -200,7 +201,8 @@ class _VariableEncoder(DefinitionEncoder):
         return self._reference(name, function, lambda: recipe)
 
     def _is_written_by_user(self, function: FunctionType) -> bool:
-        """Return whether a function is the user's, and not made by a library or a template."""
+        """Return whether the user has written a function, as opposed to a function of a library, or
+        one that was generated, as the methods of a dataclass are."""
         if function.__code__.co_qualname.startswith("__create_fn__"):  # of `dataclasses`
             return False
         module = module_of(function)
@@ -232,10 +234,12 @@ class _VariableEncoder(DefinitionEncoder):
     # --- data ---
 
     def _is_table(self, container: Any) -> bool:
-        """Return whether a container is large enough to be hashed by `TableDigest`.
+        """Return whether a container is to be hashed by `TableDigest`, which is faster for large
+        ones.
 
-        Containers nested in such a table never are. Their items may refer back to the table, which
-        would then be hashed again for each of them.
+        The answer is False for a container inside another one that `TableDigest` is hashing. Its
+        items may refer back to the outer container, which would then be hashed again for each of
+        them.
         """
         return len(container) >= ITEMS_MIN and not self._is_in_table
 

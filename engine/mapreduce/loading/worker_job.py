@@ -54,7 +54,8 @@ def create_in_worker(config: JobConfig, node: int, own_folder: str = "") -> Job:
 
 
 def _is_on_own_disk(path: str) -> bool:
-    """Return whether a path is on the file system of / or /tmp, which hosts do not share."""
+    """Return whether a path is on the same file system as / or /tmp. Such a path is assumed to be
+    local to this host, and not shared with others."""
     while not os.path.exists(path):
         path = os.path.dirname(path)
     return any(os.stat(path).st_dev == os.stat(own).st_dev for own in ("/", "/tmp"))

@@ -23,8 +23,8 @@ def is_engine_file(path: str) -> bool:
 
 
 def save_written_files(folder: str) -> None:
-    """Save the paths of the files that this process has open for writing in `folder`, the job's
-    `.job` folder, so that workers can avoid truncating them."""
+    """Record which files this process has open for writing, so that workers can avoid truncating
+    them. The list is saved in `folder`, the job's `.job` folder."""
     paths = [one.path for one in list_descriptors() if one.is_written_file]
     with open(os.path.join(folder, _NAME), "wb") as file:
         file.write(os.fsencode("\0".join([os.uname().nodename, *paths])))
