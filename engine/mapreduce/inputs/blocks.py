@@ -71,7 +71,7 @@ class Reading(Record):
     """How n-grams are counted: (words per n-gram, name of the rule that defines a word, True if an
     n-gram must not cross a line end)."""
     split_bytes: int = 0
-    """Bytes of input for each map task, unless the job is so small that smaller tasks are used."""
+    """Bytes of input for each map task. A small job may use smaller tasks than this."""
     parquet_columns: Sequence[str] = ()
     partition_columns: bool = False
     batches: bool = False
@@ -107,7 +107,8 @@ class Reading(Record):
 
 
 def reading_of(job: Job, encoding: str) -> Reading:
-    """Return how a job reads its inputs; `encoding` is the result of `check_encoding`, or ""."""
+    """Return the settings with which a job reads its inputs. `encoding` is the job's `--encoding`
+    as `check_encoding` has returned it, or ""."""
     records, field = job.records, text_option(job, "field") or ""
     if field:
         records = AUTO if records == LINES else records
@@ -169,7 +170,7 @@ class Block(Record):
     """How many bytes of the decoded document this block accounts for. This can differ from
     `len(data)`, as for Parquet."""
     line: int
-    """Number of its first line, or 0 if that is unknown."""
+    """Line number of the block's first line in its document, or 0 if that is unknown."""
     context: int = 0
     """Number of bytes at the start of `data` that repeat the words before the block, so that
     n-grams can span two blocks."""
@@ -277,7 +278,8 @@ class RecordReader:
         )
 
     def first_record(self, document: Document, file: BinaryIO, start: int, end: int) -> int:
-        """Return the offset of the first record that begins at `start` or later, or `end`."""
+        """Return the offset of the first record that begins at `start` or later. Returns `end` if
+        the search reaches `end` without finding one."""
         if not start:
             return 0
         while start < end and (data := os.pread(file.fileno(), 4 * _SLACK_BYTES, start - 1)):

@@ -42,7 +42,8 @@ def unreadable_notes(path: str, reason: str, kind: str = OTHER) -> tuple[InputNo
 
 
 def document_counts(notes: Iterable[InputNote]) -> dict[str, dict[str, int]]:
-    """Return {kind of document: {outcome: number}}, sorted, and with all `OUTCOMES`."""
+    """Add up the counts of documents in some `InputNote`s, and return {kind of document: {outcome:
+    number}}. The kinds are sorted, and each has a number for every one of the `OUTCOMES`."""
     counts: dict[str, dict[str, int]] = {}
     for note in notes:
         if note.kind == DOCUMENTS and note.amount:
@@ -59,7 +60,8 @@ def named_documents(notes: Iterable[InputNote]) -> list[dict[str, str]]:
 
 
 def skip_warnings(notes: Iterable[InputNote]) -> list[str]:
-    """Return the warnings that name the first documents that were left out or are doubtful."""
+    """Return warnings about the documents that were left out, or whose extracted text may be wrong.
+    Each warning gives their number, and names the first few."""
     notes, warnings = list(notes), []
     for kind, text in _WARNINGS.items():
         named = {note.path: note.detail for note in notes if note.kind == kind and note.path}

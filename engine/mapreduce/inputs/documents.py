@@ -99,7 +99,7 @@ class DocumentReader:
         self._may_skip = self._skips or self._kind_of is not None
 
     def reader(self, name: str) -> RecordReader:
-        """Return the reader of a format."""
+        """Return the `RecordReader` for the record format `name`, such as "csv"."""
         if name not in self._readers:
             module, _, cls = FORMATS[name].reader.partition(":")
             reader = getattr(import_module(f"{__package__}.records.{module}"), cls)(self.reading)
@@ -111,7 +111,8 @@ class DocumentReader:
         return self._readers[name]
 
     def format_of(self, name: str, head: bytes) -> str:
-        """Return the format of a document with this name, whose text begins with `head`."""
+        """Return the record format, such as "csv", in which the job reads a document with this
+        name, whose text begins with `head`."""
         if name.endswith(MEMORY_SUFFIXES):
             return name.rpartition(".")[2]
         if self.reading.has_step_files and name.endswith(".pairs"):
@@ -132,11 +133,8 @@ class DocumentReader:
         self, entry: InputFile, step: int, *, shares_chunks: bool = False
     ) -> Sequence[int] | None:
         """Cut a large file into byte ranges of about `step` bytes, and return their end offsets.
-        Returns None if the file must be read from its beginning, as a stream.
-
-        `shares_chunks` is True if the worker that decodes a stream can pass its chunks to other
-        workers.
-        """
+        Returns None if the file must be read sequentially from its beginning. `shares_chunks` is
+        True if the worker that decodes such a file can pass chunks of it to other workers."""
         if is_url(entry.source):
             return None
         # An unreadable file becomes a stream, whose first task then skips it and reports why.
@@ -197,9 +195,10 @@ class DocumentReader:
     ) -> Generator[Block, None, None]:
         """Yield all records of a file, in blocks of about `size` bytes.
 
-        `open_file` may be called twice. With `bundles`, some of the work is left undone, so that
-        another worker can do it: the blocks must then be passed through `expand`. Raises UsageError
-        for files without plain text, JobFailed for damaged ones, and OSError.
+        `open_file` may be called twice. With `bundles`, small members of tar archives are not yet
+        unpacked, and the text of documents is not yet extracted, so that another worker can do
+        that. The blocks must then be passed through `expand`. Raises UsageError for files without
+        plain text, JobFailed for damaged ones, and OSError.
         """
         path, _, location, is_spooled = entry
         names, notes = (path, path.rpartition("/")[2], display_name), _Notes()
@@ -298,11 +297,12 @@ class DocumentReader:
 
     def _leaves_out(self, error: Exception, *, is_named: bool, has_begun: bool = False) -> bool:
         """Return whether the job skips a file with this error, instead of failing. `has_begun` is
-        True if some of its records were already yielded.
+        True if some of the file's records were already yielded.
 
-        With `--skip-unreadable` it always does. Without that flag, a job that extracts text skips
-        an unreadable file that it has found in a folder or archive. It must not have read any of it
-        yet, since how much is read before an error depends on the number of workers.
+        With `--skip-unreadable`, the job always skips the file. Without that flag, only a job that
+        extracts text skips an unreadable file, and only if the user has not named that file
+        directly (`is_named`). None of its records may have been yielded yet, since how much is read
+        before an error depends on the number of workers.
         """
         if self._skips:
             return True
@@ -476,8 +476,8 @@ class DocumentReader:
         return Source(b"", text_encodings.transcode(found.source, encoding)), encoding
 
     def _is_utf8(self, found: OpenInput, open_again: Callable[[], OpenInput] | None) -> bool:
-        """Return whether a file is valid UTF-8. Of an archive's member, which cannot be opened a
-        second time, only the first 64 MiB are checked."""
+        """Return whether a file is valid UTF-8. For an archive's member, only the first 64 MiB are
+        checked, because it cannot be opened a second time."""
         from engine.mapreduce.inputs.decoding.text_encodings import is_all_utf8
 
         size = 1 << 20
@@ -556,5 +556,6 @@ class _Notes(list[InputNote]):
 
 
 def _is_pairs(path: str, head: bytes) -> bool:
-    """Return whether a file that should be a text was written by `--format pairs`."""
+    """Return whether a file was written by `--format pairs`, judging by its suffix and its first
+    byte. Such a file must not be read as text."""
     return head[:1] == b"\x92" and FORMATS[format_by_name(path)].content == BINARY

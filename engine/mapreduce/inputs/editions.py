@@ -13,8 +13,8 @@ _KEPT_FIRST = ("-0", "-8", "")
 """The endings of the names of a book's editions, the best first: "-0" is UTF-8, "-8" is Latin-1,
 and no ending is ASCII."""
 _SERIES = ("-1", "-2", "-7", "-9")
-"""If a file with one of these endings exists too, then "-0" and "-8" just number parts or months,
-and do not mark editions."""
+"""Endings of file names which show that a book is a numbered series. If a file such as `98-1.txt`
+exists, then `98-0.txt` and `98-8.txt` are parts or months of the series, and not editions."""
 
 
 def find_editions(paths: Iterable[str], is_read: Callable[[str], bool]) -> dict[str, list[str]]:

@@ -1,7 +1,7 @@
 """Types of files by their first bytes: compressed files, archives, and files without plain text.
 
-The name of a file counts only for compressions that have no signature, and to notice a download
-that has failed.
+The name of a file is used only to recognize compressions that have no magic number, and to notice a
+download that has failed.
 """
 
 from __future__ import annotations
@@ -196,7 +196,8 @@ def has_name_of_markup(path: str) -> bool:
 
 
 def _has_controls(data: bytes) -> bool:
-    """Return whether data begins with control characters that no text has, apart from NUL."""
+    """Return whether the first `HEAD_BYTES` of `data` contain a control character that does not
+    occur in text. NUL is not counted."""
     head = data[:HEAD_BYTES]
     return len(head.translate(None, _CONTROLS)) < len(head)
 
@@ -297,7 +298,8 @@ def _identify(data: bytes) -> tuple[str, str] | None:
 
 
 def check_supported(path: str, data: bytes) -> None:
-    """Raise UsageError if a file that begins with `data` has no plain text."""
+    """Raise UsageError if a file that begins with `data` is in a known format that cannot be read
+    as plain text, such as PDF."""
     if data.startswith(OLD_OFFICE) and _suffix(path) in ZIPPED_DOCUMENTS:
         advice = "save it again in today's format, without a password"
         raise unsupported(path, "an encrypted or old Office document", advice)
@@ -312,10 +314,8 @@ def check_parquet_supported(path: str, data: bytes) -> None:
 
 
 def check_zip_supported(path: str, names: Sequence[str], read: Callable[[str], bytes]) -> None:
-    """Raise UsageError for documents and programs that are stored as zip files.
-
-    `read` returns the first bytes of a member.
-    """
+    """Raise UsageError if a zip file with these member `names` is really a document or a program,
+    such as docx or jar, and not an archive. `read` returns the first bytes of a member."""
     if "[Content_Types].xml" in names:
         for folder, what, advice in OFFICE:
             if any(name.startswith(folder) for name in names):

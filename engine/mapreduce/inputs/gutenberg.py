@@ -110,8 +110,8 @@ def strip_licence(
 
 
 def may_have_marker(text: bytes) -> bool:
-    """Return whether a text may contain a start or end marker of Project Gutenberg. False is
-    certain, and True only possible."""
+    """Return whether a text may contain a start or end marker of Project Gutenberg. This quick test
+    misses no marker, but may return True for a text without one."""
     return any(hint in text for hint in (*_HINTS, _SMALL_PRINT))
 
 
@@ -211,8 +211,9 @@ def _licence_ends(text: bytes, slack: int) -> tuple[int, int]:
 
 
 def _evident(size: int) -> int:
-    """Return `size` if licence-like text of that size is certainly a licence, and otherwise 0. A
-    shorter or longer passage may be part of the book."""
+    """Return how many bytes may be removed from a passage of `size` bytes that reads like a
+    licence: all of them if that is a plausible size for a licence, and otherwise 0. A shorter or
+    longer passage may be part of the book."""
     return size if size in _LICENCE_BYTES else 0
 
 
@@ -240,8 +241,8 @@ def _is_header(text: bytes) -> bool:
 
 
 def _without_credits(text: bytes) -> bytes:
-    """Return the first bytes of a book without the paragraphs that credit its producers, such as
-    "Produced by …"."""
+    """Remove the paragraphs that credit the producers of an e-book, such as "Produced by …", from
+    `text`, the beginning of the book. Return the rest."""
     lower, kept, done = text.lower(), [], 0
     hints = (lower.rfind(hint, 0, _CREDITS_BYTES) for hint in _CREDIT_HINTS)
     last_hint, is_first = max(hints), True
@@ -260,7 +261,7 @@ def _without_credits(text: bytes) -> bytes:
 
 def _is_credit(paragraph: bytes) -> bool:
     """Return whether a paragraph credits the producers of the e-book, judging by its first two
-    lines. The paragraph must be in lower case."""
+    lines. The caller must have converted the paragraph to lower case."""
     lines = paragraph.split(b"\n", 2)[:2]
     text = b"\n".join(lines if _is_wrapped(lines[0]) else lines[:1])
     return len(text) < 400 and bool(_credit.search(text))
@@ -287,7 +288,8 @@ def _credit_size(paragraph: bytes) -> int:
 
 
 def _without_last_credit(text: bytes) -> bytes:
-    """Return the end of a book without a last, short paragraph that names Project Gutenberg."""
+    """Remove the last paragraph from `text`, the end of a book, if it is short and credits Project
+    Gutenberg or the e-book's producers. Return the rest."""
     found = [*_paragraph.finditer(text, max(0, len(text) - 2 * _REMARK_BYTES))][1:]
     is_credit = found and len(found[-1][0]) < _REMARK_BYTES and _is_credit(found[-1][0].lower())
     return text[: found[-1].start()] if is_credit else text

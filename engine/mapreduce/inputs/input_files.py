@@ -114,7 +114,8 @@ def is_url(text: str) -> bool:
 
 
 def is_local(path: str) -> bool:
-    """Return whether the path of an input is that of a file on this computer."""
+    """Return whether the path of an input names a file on this computer, as opposed to a URL or
+    standard input."""
     return path != STDIN and not is_url(path)
 
 
@@ -181,7 +182,8 @@ def is_hidden_match(relative: str, pattern: str) -> bool:
 def warn_of_outputs(outputs: Mapping[str, None], warn: Callable[[str], None]) -> None:
     """Warn if an input folder contains both ordinary files and the output folders of other jobs.
 
-    The keys of `outputs` are the paths of these output folders, and "" if there are ordinary files.
+    The keys of `outputs` are the paths of these output folders. A further key "" means that there
+    are ordinary files too.
     """
     if "" not in outputs:
         return
@@ -196,8 +198,9 @@ def order_outputs(paths: Iterable[str], manifests: Mapping[str, dict[str, Any]])
     """Remove the manifests from a list of input paths, and put the files of another job's output in
     numeric order.
 
-    `manifests` maps the path of each manifest to its content. The files of a plain, unsorted output
-    stay in alphabetical order (mr-out-10 before mr-out-2), as earlier releases read them.
+    `manifests` maps the path of each manifest to its content. As an exception, the files of a
+    plain, unsorted output stay in alphabetical order (mr-out-10 before mr-out-2), as earlier
+    releases read them.
     """
     ordered = [path for path in paths if path not in manifests]
     numbered = {

@@ -48,7 +48,8 @@ class InputList:
         self._unpacked: dict[int, list[InputFile]] = {}
 
     def without_files(self) -> InputList:
-        """Return an empty list with the same roots and warnings."""
+        """Return a copy of this list that has no files, but keeps the other data about the inputs,
+        such as `roots` and the warnings."""
         copy = InputList()
         copy.roots, copy._more_warnings = self.roots, self._more_warnings
         copy._warnings, copy.queries = list(self._warnings), self.queries

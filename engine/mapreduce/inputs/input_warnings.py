@@ -154,8 +154,9 @@ def _absent_field(by_kind: dict[str, dict[str, InputNote]], kind: str) -> str:
 
 
 def _found_instead(notes: list[InputNote], flag: str) -> str:
-    """Return the part of a message that says what the input has instead of a missing field. A
-    record with other fields is preferred as the example over plain text."""
+    """Return the part of a message that says what the input has instead of a missing field. If
+    possible, it describes a record that has other fields, and only otherwise a document without
+    fields."""
     note = min(notes, key=lambda note: note.path.startswith("lines "))
     if not note.path.startswith("lines "):
         return f"the record at {note.detail} of {note.subject} has {note.names}; correct {flag}"
@@ -167,7 +168,8 @@ def _found_instead(notes: list[InputNote], flag: str) -> str:
 
 
 def _by_kind(notes: Iterable[InputNote]) -> dict[str, dict[str, InputNote]]:
-    """Return {kind: {path: the sum of its notes}}."""
+    """Merge the `InputNote`s that have the same kind and path, adding up their amounts. Return
+    {kind: {path: merged note}}."""
     by_kind: dict[str, dict[str, InputNote]] = defaultdict(dict)
     for note in notes:
         by_kind[note.kind][note.path] = add_notes(by_kind[note.kind].get(note.path), note)

@@ -1,5 +1,5 @@
 """Decides which input documents form the left side of a join: those that `left_input` names, and
-all below them.
+all documents inside the folders and archives that it names.
 
 Matching names is not enough. A folder with that name may merely happen to lie above all inputs, and
 a path may lead through links. So the planner examines all inputs once, and sends the result to the
@@ -144,9 +144,9 @@ def _sides_of_names(names: Sequence[str], inputs: InputList) -> Sides:
 
 
 def _with_aliases(sides: Sides, written: str, inputs: InputList) -> Sides:
-    """Extend a rule by the inputs that lead to `written`, the job's `left_input`, through a
-    symbolic link. If `written` is a URL with a query or credentials, the rule instead matches only
-    the input with exactly that URL."""
+    """Extend the rule for the left side of a join by the inputs that lead through a symbolic link
+    to `written`, which is the job's `left_input`. If `written` is a URL with a query or
+    credentials, the rule instead matches only the input with exactly that URL."""
     if is_url(written) and written != public_name(written):
         same = [entry.path for entry in inputs if entry.source == written]
         return Sides(aliases=same) if same else sides

@@ -115,7 +115,8 @@ class _Finder:
         """Bit set of the inodes that were already listed, so that no file is read twice. Each value
         has the bits of 64 consecutive inodes of one device."""
         self._sources: dict[str, str] = {}
-        """Paths of the inputs that are not local, by their whole URLs."""
+        """For each input found so far that is not a local file, its path as messages show it, by
+        its full URL. This detects an input that is given twice."""
         self._urls: dict[str, int] = {}
         self._folder_rules: FolderRules | None = None
         self._remote: RemoteFinder | None = None
@@ -174,7 +175,8 @@ class _Finder:
                 raise _given_twice(entry.path, self._sources[key])
 
     def _find_local(self, name: str) -> Iterator[InputFile]:
-        """Yield the inputs of a path or pattern."""
+        """Yield the input files for an INPUT that is a local path or glob pattern. Raises
+        NotFoundError if it has no files."""
         is_pattern = any(mark in name for mark in "*?[") and not os.path.lexists(name)
         unfinished, left_out = len(self._inputs.unfinished), self._left_out
         files = self._match(name) if is_pattern else self._list(name, is_named=True)
@@ -229,8 +231,12 @@ class _Finder:
         return [(path, status, "")]
 
     def _choose(self, prefix: str, names: list[str], *, is_named: bool = False) -> list[str]:
-        """Filter the `names` in the directory `prefix`. Keep the folders, and the files that
-        `--include` and `--exclude` select, except parts of split archives."""
+        """Return those `names` in the directory `prefix` that are folders, or files which
+        `--include` and `--exclude` select.
+
+        A part of a split archive, such as `a.zip.002`, raises UnreadableFile, or is left out if the
+        job has `--skip-unreadable`.
+        """
         chosen = names
         if paths := self._paths:
             chosen = [name for name in names if _is_chosen(paths, prefix + name, is_named)]
@@ -286,8 +292,9 @@ class _Finder:
         return path not in self._skipped
 
     def _rules_for(self, names: str) -> FolderRules | None:
-        """Return the checker for tables and unfinished outputs, or None if no name in `names`
-        suggests either. `names` are file names joined by "/"."""
+        """Return the `FolderRules`, which refuse Delta, Iceberg and Hudi tables and unfinished
+        outputs. Returns None if no name in `names` suggests one of these, so that no check is
+        needed. `names` are file names joined by "/"."""
         if not any(mark in names for mark in FOLDER_MARKS):
             return None
         if self._folder_rules is None:
@@ -312,7 +319,8 @@ class _Finder:
     def _walk(
         self, folder: str, status: _Status, above: set[tuple[int, int]], output: str
     ) -> Iterator[_Found]:
-        """Yield the files below a directory. Follows links to directories, except to parents."""
+        """Yield the files below a directory. Symbolic links to directories are followed, unless
+        they lead back to a directory that encloses them."""
         here, prefix = (status[1], status[2][2]), os.path.join(folder, "")
         if here in above:
             return
@@ -368,8 +376,9 @@ class _Finder:
             self._editions |= {prefix + path: others for path, others in books.items()}
 
     def _warn_of_copies(self, prefix: str, names: list[str]) -> None:
-        """Warn of each compressed file that lies beside an uncompressed file of the same name, such
-        as `a.txt.gz` beside `a.txt`. `names` must be sorted."""
+        """Warn if the directory `prefix` seems to have the same text twice: as several editions of
+        a book, or as a file and its compressed copy, such as `a.txt` and `a.txt.gz`. `names` must
+        be sorted."""
         self._find_editions(prefix, names)
         text = "/".join(names).lower()
         for name in names if any(suffix in text for suffix in COMPRESSED_SUFFIXES) else ():
@@ -483,7 +492,8 @@ def _read_manifests(paths: list[str]) -> dict[str, dict[str, Any]]:
 
 
 def is_excluded(path: str, inputs: Iterable[str]) -> bool:
-    """Return whether `find_inputs` leaves out this file of a directory because of its name."""
+    """Return whether `find_inputs` would leave out a file that lies below one of the folders in
+    `inputs`, because its path is hidden or it is a job's manifest."""
     for name in inputs:
         folder = os.path.join(os.path.abspath(name), "")
         if path.startswith(folder):

@@ -106,7 +106,8 @@ class PathFilter:
         return is_included, is_excluded
 
     def _is_of_step(self, path: str) -> bool:
-        """Return whether a file was written by a step of a pipeline, and so is always read."""
+        """Return whether a file was written by a step of a pipeline. Such a file is read whatever
+        `--include` and `--exclude` say."""
         return f"/{STEPS}/" in path
 
     def folder(self, path: str) -> Folder:
@@ -221,8 +222,9 @@ def roots_of(names: Iterable[str]) -> Iterator[str]:
     """Yield the absolute path of each INPUT, or for a glob pattern the folder before its first
     wildcard.
 
-    The path ends with a slash if the user has not written that folder's name as the end of the
-    INPUT, as with `.` or a pattern. `--include` and `--exclude` then do not match that name.
+    If the INPUT does not end with the folder's own name, because it is `.` or a pattern, the path
+    ends with a slash. The slash means that `--include` and `--exclude` are not matched against that
+    name.
     """
     for name in names:
         if is_url(name):

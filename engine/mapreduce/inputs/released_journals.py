@@ -1,10 +1,10 @@
 """Resumes jobs from the journals of releases 0.1 (e89d710) and 0.2 (bbe4c5b), which list the byte
 range of every split.
 
-Release 0.1 read all inputs as they were, but 0.2 read some through decoded copies. The ranges of a
-copy are useless without the copy, so such a job starts over. So does a job of 0.2 with Parquet
-inputs, since its saved results may have wrong dates, and other types for maps and structs. Any
-other job keeps its finished work.
+Release 0.1 read all inputs as they were, but 0.2 read some through decoded copies. A job that has
+read such a copy starts over, since its byte ranges are useless without the copy. A job of 0.2 with
+Parquet inputs starts over too: its saved results may have wrong dates, and other types for maps and
+structs than today's. Any other job keeps its finished work.
 """
 
 from __future__ import annotations

@@ -28,8 +28,8 @@ SMALL_INPUT_FILES = 2000
 """An input counts as small, and so not worth starting workers for, only if it has fewer files than
 this."""
 SMALL_PACKED_BYTES, SLOW_SUFFIXES = 2 << 20, (".bz2", ".tbz2", ".xz", ".txz")
-"""Files with these suffixes are slow to decompress. An input does not count as small, and so gets
-workers, if they add up to `SMALL_PACKED_BYTES` or more."""
+"""Files with one of the `SLOW_SUFFIXES` are slow to decompress. If their sizes add up to
+`SMALL_PACKED_BYTES` or more, the job uses workers even if its input is otherwise small."""
 SPLITS_PER_WORKER = 4
 """Minimum number of splits per worker for small inputs, so that workers finish together."""
 SPLIT_BYTES_MIN = 64 << 10
@@ -38,15 +38,16 @@ SPLITS_MAX = 1 << 20
 With splits of 8 MB, that is 8 TB of input."""
 BATCH_FILES_MAX = 1000
 BATCHES_MIN = 64
-"""Small files are grouped into one task only as far as the job still has at least this many tasks,
-since `map` may be slow even for a small file."""
+"""Several small files share one map task, but only as long as the job keeps at least this many
+tasks. The reason is that `map` may be slow even for a small file."""
 EXPANSION_MAX, EXPANSION_MIN = 1024, 16
 """A compressed file is given enough splits for this many times its size, since its decoded size is
 unknown. The factor is chosen between these bounds so that all such files together get about
 `STREAM_SPLITS` splits."""
 STREAM_SPLITS = 1 << 14
-"""Target for the total number of splits that are reserved for files of unknown decoded size. It is
-exceeded if these files need more to allow for an expansion by `EXPANSION_MIN`."""
+"""Target for the total number of splits that are reserved for files of unknown decoded size. More
+are reserved if this many would not suffice for files that decode to `EXPANSION_MIN` times their
+size."""
 DOUBLING_CHUNKS = 8
 REST = 1 << 40
 """The `end` of the last split of a file that is read sequentially. It is so large that this split
@@ -93,7 +94,8 @@ def chunk_size(number: int, first: int, limit: int) -> int:
 
 
 def even_ends(size: int, step: int) -> Sequence[int]:
-    """Return the ends of ranges of `step` bytes."""
+    """Cut `size` bytes into ranges of `step` bytes, and return their end offsets. The last range
+    may be shorter."""
     return [*range(step, size, step), size]
 
 
@@ -175,11 +177,11 @@ class Splits(Sequence[tuple[Any, ...]]):
         return path, start, group.ends[number], identity, source, name_of(path), (), 0
 
     def first_tasks(self, parts: int) -> list[int]:
-        """Divide the tasks into `parts` consecutive runs with about equal input sizes. Return the
-        first task of each run, except for the first run.
+        """Divide the map tasks into `parts` consecutive ranges with about equal input sizes. Return
+        the boundaries: the number of the first task of each range after the first.
 
         A file that is read sequentially is never divided, since its decoded size is unknown. The
-        list is shorter if the last runs would be empty.
+        list is shorter if the last ranges would be empty.
         """
         total, before, firsts = sum(group.size for group in self._groups) + 1, 0, list[int]()
         for group, first in zip(self._groups, self._starts, strict=False):
@@ -189,8 +191,8 @@ class Splits(Sequence[tuple[Any, ...]]):
         return firsts
 
     def shape(self) -> str:
-        """Return a text that describes how the inputs were cut. For the same files, it is equal in
-        two runs of a job exactly if their splits are equal."""
+        """Return a text that describes how the inputs were cut. Two runs of a job on the same files
+        get the same text if and only if their splits are equal."""
         groups = [
             (group.files, list(group.ends) if group.ends else group.ends) for group in self._groups
         ]

@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from engine.kv.client.watches.watch import Event
 
 ATTEMPTS = 3
-"""How often the keys are read in all, if the store keeps discarding the events that are needed to
-make a read consistent."""
+"""Maximum number of attempts to read a consistent snapshot of a store's keys. An attempt fails if
+the store has already discarded the events of the writes that happened during the read."""
 TIMEOUT_SECONDS = 30.0
 
 

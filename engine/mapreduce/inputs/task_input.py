@@ -44,7 +44,8 @@ class TaskInput:
     def __init__(self, documents: DocumentReader, shared: str) -> None:
         self.documents = documents
         self._shared = shared
-        """A folder that all workers reach, also those of Spark."""
+        """A folder that all workers can reach, even on Spark. The checksums of remote files are
+        kept there."""
         self.file_number = 0
         """For a task with several small files, the index of the file from which the current block
         comes."""
@@ -80,13 +81,18 @@ class TaskInput:
         check_unchanged(task.path, task.identity)
 
     def count_range(self, task: Map) -> None:
-        """Count a plain file as one read document if this task has its first byte range. The count
-        is separate because a kernel may read the range without calling `blocks`."""
+        """Report an uncompressed text file as one read document, if this task covers the file's
+        first byte.
+
+        This is a separate method because a compiled kernel may read the task's byte range without
+        calling `blocks`.
+        """
         if not task.start and self.documents.counts_documents:
             self.documents.reading.note(count_note(PLAIN, READ))
 
     def _counted(self, blocks: Iterator[Block]) -> Iterator[Block]:
-        """Yield blocks, and count the documents that begin in them."""
+        """Pass on `blocks`, and at the end report how many documents begin in them, for the job's
+        summary."""
         counts: dict[str, int] = {}
         for block in blocks:
             if not block.offset and block.size:
@@ -97,8 +103,8 @@ class TaskInput:
             self.documents.reading.note(count_note(kind, READ, count))
 
     def share(self, task: Map, path: str) -> None:
-        """Decode the chunk of a task, and write it to a new file at `path`. Another worker then
-        reads that file as the `buffer_path` of its task."""
+        """Decode the chunk of a large compressed file that `task` covers, and write it to a new
+        file at `path`. Another worker then reads that file as the `buffer_path` of its task."""
         with open(path, "xb", buffering=0) as file:
             chunk_files.write_blocks(file.fileno(), self._decode(task))
             chunk_files.write_end(file.fileno(), self.input_bytes, self.is_last)
@@ -210,7 +216,8 @@ class _Cursor:
 
 
 class _Opener:
-    """Opens a local or remote input, as often as needed, and closes it."""
+    """Opens one local or remote input file, several times if necessary, and keeps track of the open
+    files so that it can close them all."""
 
     def __init__(self, entry: InputFile, reading: Reading, shared: str = "") -> None:
         self._entry, self._beat, self._folders = entry, reading.beat, (reading.scratch, shared)
@@ -254,7 +261,7 @@ class _Opener:
 def read_whole(
     documents: DocumentReader, entry: InputFile, name: str, size: int
 ) -> Iterator[Block]:
-    """Yield all blocks of a file."""
+    """Open an input file, and yield all its records in blocks of about `size` bytes."""
     check_unchanged(entry.path, entry.identity)
     with closing(_Opener(entry, documents.reading)) as opener:
         yield from documents.read(entry, name, opener.open, size)

@@ -35,8 +35,8 @@ _SUFFIX_ADVICE = {
     kinds.MAIL: ".eml",
     _DOCUMENT_NAMES[kinds.MBOX]: ".mbox",
 }
-"""For each kind of document, the suffix that the user is advised to give a file whose content alone
-is not recognized for extraction."""
+"""The file suffix for each kind of document. If `--extract` has not recognized a document by its
+content, the warning advises renaming the file to this suffix."""
 _STRING = rb'"(?:[^"\\\n]|\\.)*+"'
 _json = re.compile(
     rb'(?:\[\s*)*+\{\s*%b\s*:|(?:\[\s*)++%b\s*(?:,\s*"|\]\s*(?:[,\]\[]|\Z))' % (_STRING, _STRING)
@@ -195,7 +195,8 @@ def _is_utf7(run: bytes) -> bool:
 
 
 def _unsegmented_script_of(text: bytes) -> str:
-    """Return the language of a text that has clauses without spaces between its words, or ""."""
+    """If much of a text is written without spaces between its words, return the name of its
+    language, such as Chinese. Otherwise return ""."""
     if (step := len(text) // _WINDOWS) > _WINDOW_BYTES:
         text = b" ".join(text[n * step : n * step + _WINDOW_BYTES] for n in range(_WINDOWS))
     clauses = "".join(re.findall(_CLAUSE, text.decode("utf-8", "ignore")))

@@ -133,8 +133,9 @@ class TarArchive:
         return entry
 
     def _scan_bundle(self) -> int:
-        """Return the total size of the next entries that can be yielded as one bundle, or 0, and
-        record their names in `bundled`.
+        """Find the next entries that fit into `bundle_bytes` together, so that they can be yielded
+        as one `BUNDLE`. Record their names in `bundled`, and return their total size, or 0 if there
+        are none.
 
         The last entry that would fit is left out and read singly, so that an error message can name
         it.
@@ -175,7 +176,8 @@ def _take(source: Source | IO[bytes], size: int) -> Iterator[bytes]:
 
 
 def _is_link(member: ZipInfo) -> bool:
-    """Return whether a member is a symbolic link, whose data is its target."""
+    """Return whether a member of a zip archive is a symbolic link. The data of such a member is the
+    link's target."""
     return member.create_system == _UNIX and S_ISLNK(member.external_attr >> 16)
 
 
@@ -231,7 +233,7 @@ class ZipArchive:
         """Return the name and `ZipInfo` of each file that the job must read, given the `--include`
         and `--exclude` patterns in `paths`.
 
-        Hidden files are returned only if the archive has no visible file at all.
+        Hidden files, such as `.notes`, are returned only if all files in the archive are hidden.
         """
         names = MemberNames(self._path, paths)
         links = [(SYMBOLIC_LINK, name, self._target(one)) for name, one in self._links.items()]
@@ -261,7 +263,8 @@ class ZipArchive:
             return ""
 
     def _check_count(self) -> None:
-        """Raise DamagedInput if a wrong length in the directory has hidden some of its entries."""
+        """Raise DamagedInput if the zip file's directory has another number of entries than its end
+        record states. A damaged length field in the directory can hide entries in this way."""
         self._file.seek(-_ZIP_END.size - len(self._archive.comment), SEEK_END)
         signature, count = _ZIP_END.unpack(self._file.read(_ZIP_END.size))
         found = len(self._archive.infolist())

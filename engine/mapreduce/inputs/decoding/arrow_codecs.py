@@ -21,7 +21,8 @@ a bare chunk of Hadoop, so that pyarrow can decode it."""
 
 
 def decompress_with_arrow(source: Source, name: str, beat: Callable[[], None]) -> Iterator[bytes]:
-    """Yield the data of a file with the compression `name`. Raises DamagedInput."""
+    """Yield the decompressed data of a file whose compression is `name`, using pyarrow's codecs.
+    Raises DamagedInput."""
     if name in (HADOOP_SNAPPY, HADOOP_LZ4):
         return _read_blocks(source, name, beat)
     return _read_stream(source, name, beat)
@@ -29,7 +30,8 @@ def decompress_with_arrow(source: Source, name: str, beat: Callable[[], None]) -
 
 class _SourceFile(io.RawIOBase):
     """File-like wrapper that lets pyarrow read a `Source`. `is_reading` stays True if the source
-    raises, which tells its errors from those of the decoder."""
+    raises an exception. The caller can thus distinguish the source's errors from those of the
+    decoder."""
 
     def __init__(self, source: Source) -> None:
         self._source, self.is_reading = source, False

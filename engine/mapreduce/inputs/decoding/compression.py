@@ -33,7 +33,7 @@ _ARROW_CODECS = ("lz4", "brotli", HADOOP_SNAPPY, HADOOP_LZ4)
 
 
 class Decompressor(Protocol):
-    """The interface of `bz2.BZ2Decompressor`."""
+    """The interface that all decoders in this module have. It is that of `bz2.BZ2Decompressor`."""
 
     @property
     def eof(self) -> bool: ...

@@ -38,8 +38,8 @@ NOT_AHEAD = 1 << 62
 """Value of `Item.memory` for a block that must not be decoded ahead in a thread. The caller has to
 decode it before the next block can be read from the file."""
 MEMORY_SHARE = 3
-"""Each decoding thread may use a worker's memory budget for tables, divided by this number. The
-planner leaves that much memory free."""
+"""The memory limit of each decoding thread is the worker's memory budget for tables, divided by
+this number. The planner leaves that much memory free."""
 _ITEMS_PER_THREAD = 2
 _ITEMS_MAX = 256
 """Maximum number of items that are read ahead, including those that have nothing to decode."""

@@ -20,7 +20,7 @@ _NO_LATIN_LETTERS = bytes(byte for byte in range(256) if not chr(byte).isalpha()
 _inside_words = re.compile(rb"(?<=[A-Za-z])[\x80-\xff](?=[A-Za-z])")
 _PUNCTUATION = bytes([0x92, *range(0xA0, 0x100)])
 """The non-ASCII bytes that can occur inside a word in cp1252: the apostrophe and the accented
-letters. Other bytes inside words suggest an encoding of macOS or DOS."""
+letters. Other non-ASCII bytes inside words suggest an encoding of macOS or DOS."""
 
 
 def describe_malformed(block: Block, option: str) -> InputNote:

@@ -90,8 +90,9 @@ class MemberNames:
         return None if folder.is_excluded else folder
 
     def may_reveal(self, kind: str, name: str, target: str) -> bool:
-        """Return whether the job may have to read a file only because of this link: the link's name
-        is selected, but the name of its target is not."""
+        """Return whether a link in the archive may make the job read a file that it would otherwise
+        leave out, because the job's patterns select the link's name, but not the name of its
+        target."""
         name = normal_name(name)
         if kind == HARD_LINK:
             return bool(self.wanted(name)) and not self._is_wanted(normal_name(target))
@@ -109,9 +110,9 @@ class MemberNames:
             return False  # only a member shows a table, and not the target of a link
 
     def add_entries(self, files: list[str], others: list[Entry]) -> bool:
-        """Remember the names of regular files and of other entries. Return False if one of the
-        others is a link through which the job may have to read a file that is otherwise left out.
-        """
+        """Remember the names of some entries of the archive: regular `files`, and `others` such as
+        links. Return False if one of the links may make the job read a file that it would otherwise
+        leave out."""
         self.add(files)
         for kind, name, _ in others:
             self.add([name], kind)
@@ -142,7 +143,7 @@ class MemberNames:
 
     def editions(self, beat: Callable[[], None]) -> dict[str, list[str]]:
         """Return the Project Gutenberg books of which the job reads several editions from this
-        archive, in the form of `find_editions`."""
+        archive, as a dict from each book's best edition to its other editions."""
         if not self._editions:
             return {}
         from engine.mapreduce.inputs.editions import find_editions

@@ -8,7 +8,7 @@ from itertools import repeat
 PIECE_BYTES = 256 << 10
 """Bytes that are read or decoded at a time, so that they stay in the cache of a core."""
 PADDING = b"\0\n\r\t "
-"""Bytes that may be between and after compressed streams."""
+"""The bytes that are skipped as padding between compressed streams, and after the last one."""
 _EXCESS_MAX = 2 << 20
 
 
@@ -82,7 +82,7 @@ class Source:
         self._data, self._at = b"", 0
 
     def read(self, size: int) -> bytes:
-        """Consume and return `size` bytes, fewer only at the end."""
+        """Consume and return the next `size` bytes, or all that are left if these are fewer."""
         if self._at + size > len(self._data):
             self.fill(size)
         data = self._data[self._at : self._at + size]
@@ -90,13 +90,15 @@ class Source:
         return data
 
     def peek(self, size: int) -> bytes:
-        """Return `size` bytes, fewer only at the end, without consuming them."""
+        """Return the next `size` bytes, or all that are left if these are fewer, without consuming
+        them."""
         data = self.read(size)
         self._at -= len(data)
         return data
 
     def skip_padding(self) -> bool:
-        """Consume leading `PADDING`; return whether anything follows."""
+        """Consume the `PADDING` bytes at the current position, and return whether any other data
+        follows them."""
         for data in self:
             if rest := data.lstrip(PADDING):
                 self._at -= len(rest)
@@ -117,7 +119,7 @@ class Source:
         self._data, self._at = data + self._data[self._at :], 0
 
     def __iter__(self) -> Iterator[bytes]:
-        """Consume the rest in pieces, whose sizes are arbitrary."""
+        """Consume all remaining bytes, and yield them in pieces of arbitrary sizes."""
         while self._at < len(self._data) or self.fill(1):
             yield self.read(min(len(self._data) - self._at, PIECE_BYTES))
 

@@ -28,7 +28,8 @@ _UNICODE_MARKS = (
 
 
 def check_encoding(name: str) -> str:
-    """Return Python's name of the encoding that the user has given. Raises UsageError."""
+    """Return Python's name for the encoding that the user has given. Raises UsageError if it is not
+    a usable text encoding."""
     try:
         found = codecs.lookup(name)
         b"a".decode(name, "ignore")  # LookupError for codecs of other kinds, such as "hex"
@@ -45,7 +46,8 @@ def _converts_bytes(codec: str) -> bool:
 
 
 def _suggestion(name: str) -> str:
-    """Return advice with the known encoding whose name is most similar."""
+    """Return advice for an unknown encoding `name`: the known encoding with the most similar name,
+    or a list of common ones if none is similar."""
     from difflib import get_close_matches
     from encodings.aliases import aliases
 
@@ -63,7 +65,8 @@ def _suggestion(name: str) -> str:
 
 @cache
 def is_ambiguous_with_utf8(encoding: str) -> bool:
-    """Return whether text of this encoding can be well-formed UTF-8 with another meaning."""
+    """Return whether a text in this encoding can also be well-formed UTF-8, but would then be read
+    as other characters."""
     for character in "aé日я한":
         data = character.encode(encoding, "ignore")
         try:
@@ -95,7 +98,8 @@ def detect_encoding(head: bytes, option: str) -> str:
 
 
 def is_all_utf8(pieces: Iterable[bytes], *, is_whole: bool = True) -> bool:
-    """Return whether a text, or its beginning, is well-formed UTF-8; stops at the first error."""
+    """Return whether the text in `pieces` is well-formed UTF-8. Reading stops at the first error.
+    Unless `is_whole` is set, the text may end in the middle of a character."""
     decoder = codecs.getincrementaldecoder("utf-8")()
     try:
         for piece in pieces:
@@ -135,7 +139,8 @@ codecs.register_error(_UNDECODABLE, _mark_undecodable)
 def check_not_mixed(path: str, head: bytes, tail: bytes, encoding: str) -> None:
     """Raise UsageError if a text has both UTF-16 lines and lines in another encoding.
 
-    PowerShell appends UTF-16 to any file, and other programs append 8-bit text to its files.
+    This happens because PowerShell appends UTF-16 to any file, and other programs append 8-bit text
+    to files that PowerShell has written.
     """
     if encoding.startswith("utf-16"):
         # The end of an ASCII line cannot be in UTF-16 text: U+0A0D is not a character.
@@ -169,7 +174,9 @@ def _detect_wide_encoding(head: bytes) -> str:
 
 
 def is_text(head: bytes, encoding: str) -> bool:
-    """Return whether `head` decodes to text without control characters; the end may be cut off."""
+    """Return whether `head`, the beginning of a file, is plausible text in this encoding: it
+    decodes without errors, and has no control characters and at most 2 % unassigned or private-use
+    ones. It may end in the middle of a character."""
     from unicodedata import category
 
     try:

@@ -67,7 +67,8 @@ class OpenInput(Record):
 
     path: str
     member: str
-    """Name of the member in the outermost archive, or "" for the file itself."""
+    """Name of this file within the outermost archive that contains it, or "" if it is the input
+    file itself."""
     source: Source
     random_access: Callable[[], BinaryIO | None] | None = None
     """Function that returns the same bytes as a seekable file, or None if that would need a
@@ -75,9 +76,9 @@ class OpenInput(Record):
     tail: bytes = b""
     """Last bytes of the file, if they are known."""
     bundle_depth: int = 0
-    """0 for an ordinary file. Otherwise this object is a bundle, a raw part of the tar archive at
-    `path` with several small members, and the number says how many archives enclose these members.
-    """
+    """0 for an ordinary file. A higher number means that this object is a *bundle*: a raw part of
+    the tar archive at `path`, with several small members. The number says how many archives enclose
+    these members."""
     kind: str = ""
     """Kind of a document that is stored as a zip file, such as "docx"."""
     inner_path: str = ""
@@ -337,8 +338,9 @@ class Unpacker:
             raise self._no_files(tar.path)
 
     def _check_entries(self, names: MemberNames, files: list[str], others: list[Entry]) -> None:
-        """Remember the names of some entries of a tar archive. Raises IrregularArchive if one is a
-        link through which the job must read a file that a single pass leaves out."""
+        """Remember the names of some entries of a tar archive. Raises IrregularArchive if the
+        archive is being read in one pass, and one of them is a link to a file which that pass
+        leaves out, but which the job may have to read."""
         if not names.add_entries(files, others) and not self._selection.has_two_passes:
             raise _irregular(names.archive, "a link to a file that is hidden or not selected")
 
@@ -415,7 +417,7 @@ def _reopened(found: OpenInput, file: BinaryIO) -> OpenInput:
 
 
 def _is_tar(path: str, name: str, head: bytes) -> bool:
-    """Return whether an uncompressed file is a tar archive, also an empty or damaged one."""
+    """Return whether an uncompressed file is a tar archive, even if it is empty or damaged."""
     has_sign = (
         head[257:263] in (b"ustar\0", b"ustar ") or format_suffix(path) in file_types.TAR_SUFFIXES
     )

@@ -45,7 +45,8 @@ class _Block:
 
     def read_ahead(self, limit: int) -> None:
         """Read the whole compressed block into memory, so that a thread can decode it, and set
-        `memory` to what that takes. Stops early, without setting it, if it would exceed `limit`."""
+        `memory` to the number of bytes that the decoding needs. If that number would exceed
+        `limit`, stop reading early, and leave `memory` unchanged."""
         held: list[bytes] = []
         rest, size = self.pieces, 0
         try:

@@ -48,7 +48,8 @@ def _is_on(name: str, attributes: dict[str, str]) -> bool:
 
 
 class _StyleReader(Walker):
-    """Reads the styles of a document."""
+    """Reads the named styles of a Word document from their XML file, and finds the default style of
+    its paragraphs."""
 
     def __init__(self) -> None:
         super().__init__(_WORD._replace(skipped=_WORD.skipped | {"docDefaults", "latentStyles"}))
@@ -203,7 +204,7 @@ class _PartWalker(Walker):
 
 
 def docx_text(data: bytes, option: str, outer: Embedded | None = None) -> str | DoubtfulText:
-    """Return the body of a document, followed by its footnotes and endnotes."""
+    """Return the text of a Word document: its body, followed by its footnotes and endnotes."""
     package = Package(data)
     main = next(iter(targets(package.relations(""), "officeDocument")), "word/document.xml")
     document = _Document(package, main, Embedded(package, option, outer))

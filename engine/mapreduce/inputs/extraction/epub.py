@@ -15,11 +15,11 @@ _OTHER_READERS = {
     "text/x-oeb1-document": lambda data, option: html_text(data, option).decode(),
     "application/x-dtbook+xml": xml_text,
 }
-"""Readers of the chapters that are not XHTML, by their media types."""
+"""The functions that extract the text of an e-book's chapters that are not XHTML, by media type."""
 
 
 def epub_text(data: bytes, option: str) -> str | DoubtfulText:
-    """Return the chapters of an e-book, in the order of reading."""
+    """Return the text of the chapters of an EPUB e-book, in reading order."""
     package = Package(data)
     embedded = Embedded(package, option)
     ciphers = package.attributes("META-INF/encryption.xml", "CipherReference")
@@ -44,7 +44,8 @@ def epub_text(data: bytes, option: str) -> str | DoubtfulText:
 
 
 def _chapters(package: Package) -> dict[str, str]:
-    """Return the media types of the chapters by their names, without the table of contents."""
+    """Return a dict from the file name of each chapter of an e-book to its media type, in reading
+    order. The table of contents is left out."""
     roots = package.attributes("META-INF/container.xml", "rootfile")
     if not roots or (root := roots[0]["full-path"]) not in package.names:
         raise Refusal("damaged (it lacks the list of its chapters)")

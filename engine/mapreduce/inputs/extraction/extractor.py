@@ -92,8 +92,9 @@ class Extractor:
             _note_empty(dump, note)
 
     def split(self, block: Block, note: Note) -> Iterator[Block]:
-        """If a block from `cut` holds several pages of a dump, yield one raw block for each page.
-        Otherwise yield the block itself."""
+        """Yield one block of raw data for each document in a block that `cut` has yielded. Only the
+        block of a dump can hold several documents (pages); any other block is yielded unchanged.
+        Pages without text, such as redirects, are only counted as skipped."""
         dump, skipped = block.document, 0
         if not KINDS[dump.kind].bundle:
             yield block
@@ -200,8 +201,8 @@ def _bundle_dump(dump: Document, source: Source, note: Note) -> Iterator[Block]:
 def _page_block(dump: Document, number: int, page: Page) -> Block:
     """Return a block with the raw data of one page of a dump.
 
-    If the page is known to be unreadable, the block has no data. It is marked by the offset 1, and
-    the `layout` of its document holds the reason.
+    If the page is known to be unreadable, the block has no data. Such a block is marked by an
+    `offset` of 1, and the `layout` of its document holds the reason.
     """
     path, name = f"{dump.path}/{number}", page.name or f"{dump.name}/{number}"
     layout = (page.refusal,) if page.refusal else page.context
@@ -211,8 +212,8 @@ def _page_block(dump: Document, number: int, page: Page) -> Block:
 
 
 def _raw_block(document: Document, data: bytes) -> Block:
-    """Return a block with the raw data of a whole document. Its `size` is weighted by how slow that
-    kind of document is to extract."""
+    """Return a block with the raw data of a whole document. Its `size` is the length of the data
+    times `Kind.weight`, which is higher for kinds of documents that are slow to extract."""
     return Block(document, data, 0, len(data) * KINDS[document.kind].weight, 0, 0)
 
 

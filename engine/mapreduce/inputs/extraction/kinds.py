@@ -42,7 +42,7 @@ class Kind(Record):
     called for each section, with its index."""
     in_worker_bytes_max: int = -1
     """Documents up to this size are extracted in the worker itself, and not in the helper process,
-    because they need no limits of time and memory."""
+    because they are too small to need its limits of time and memory."""
     weight: int = 1
     """Factor by which the size of such a document is multiplied when the input is divided among map
     tasks. It keeps tasks short for kinds that are slow to extract."""
@@ -88,8 +88,8 @@ VERSION = "3"
 """Version of the extraction. Raise it whenever the extracted text of any kind of document changes,
 so that a resumed job does not mix old and new text."""
 ASSET = "web asset"
-"""The kind of file for scripts, style sheets and SVG drawings that accompany web pages. They are
-skipped."""
+"""The name of the kind for scripts, style sheets and SVG drawings that accompany web pages. Such
+files are skipped."""
 WITHOUT_TEXT = (BINARY_FILE, ASSET)
 
 
@@ -161,7 +161,8 @@ _TRUSTED_NAMES = (HTML, SUBTITLES, ASSET, MARKDOWN, MAIL, MBOX, MHTML)
 """The kinds of documents for which the file's suffix alone decides, because their content can begin
 like any plain text."""
 _FIRST_BYTES = frozenset(b"<%W[/01\xef \t\r\n")
-"""The bytes with which the patterns of `_BY_CONTENT` can begin."""
+"""The bytes with which a file must begin if its kind can be recognized by its content. For any
+other first byte, the patterns in `_BY_CONTENT` are not tried."""
 _CODE = rb"\bfunction\b ?\w* ?\(|\{\s*[\w-]++ ?:"
 """Pattern that recognizes a script or a style sheet: it matches a JavaScript function, or the
 beginning of a CSS rule."""
@@ -276,8 +277,8 @@ def _is_saved_asset(name: str, head: bytes) -> bool:
 
 
 def listed_kinds(inputs: Iterable[InputFile]) -> Iterator[tuple[str, str]]:
-    """Yield (path, kind) for each input that may need extraction. The kind is "" if the file may
-    hide documents, as an archive does, and its name shows no kind.
+    """Yield (path, kind) for each input that may need extraction. The kind is "" for an archive, a
+    compressed file or a remote file whose name shows no kind of document.
 
     Files named `*.txt` are left out without being opened. Remote files are judged by their names
     alone.
@@ -318,8 +319,8 @@ def depends_on_extraction(counted: Iterable[str], inputs: Iterable[InputFile]) -
 
 
 def extraction_version() -> str:
-    """Return a version string that is equal for two installations if they extract the same text
-    from documents."""
+    """Return the version of this installation's text extraction. It differs between two
+    installations if they may extract different text from the same document."""
     return f"{VERSION} without {package}" if (package := missing_package(MARKDOWN)) else VERSION
 
 
@@ -328,14 +329,16 @@ def extraction_version() -> str:
 
 @cache
 def missing_package(kind: str) -> str:
-    """Return a package that a kind needs and that is not installed, or ""."""
+    """Return the name of a package that is needed to extract this kind of document but is not
+    installed, or "" if none is missing."""
     from importlib.util import find_spec
 
     return next((name for name in KINDS[kind].packages if find_spec(name) is None), "")
 
 
 def install_command_for(kind: str) -> str:
-    """Return the command that installs the packages of a kind."""
+    """Return the command that installs the packages which are needed to extract this kind of
+    document."""
     from engine.extras import PACKAGES, install_command
 
     packages = KINDS[kind].packages
@@ -343,7 +346,8 @@ def install_command_for(kind: str) -> str:
 
 
 def check_installed(path: str, kind: str) -> None:
-    """Raise UsageError if a package for a document is missing."""
+    """Raise UsageError if a package is missing that is needed to extract the document at `path`,
+    whose kind is `kind`."""
     if package := missing_package(kind):
         from engine.extras import install_advice
 

@@ -63,7 +63,8 @@ _tag = re.compile(r"(?i)<(?:style|script)[^<>]*+>[^<]*+|<[^<>]*+>")
 
 
 class _Part(Message):
-    """A part of a message, with limits that keep the time of the parser linear."""
+    """One MIME part of an e-mail. It limits the size of its headers and the depth of nesting, so
+    that parsing takes linear time."""
 
     def __init__(self, depth: int) -> None:
         super().__init__()
@@ -88,7 +89,7 @@ class _Part(Message):
         return "application" if main_type == "message" and is_encoded else main_type
 
     def attach(self, payload: Message | str) -> None:
-        """Add a subpart."""
+        """Add a subpart. Raises Refusal if that would nest the parts deeper than `DEPTH_MAX`."""
         assert isinstance(payload, _Part), payload
         payload.depth = self.depth + 1
         _check_depth(payload.depth)
@@ -111,7 +112,7 @@ def _parse(data: bytes, depth: int) -> _Part:
 
 
 def mail_text(data: bytes, option: str) -> bytes | DoubtfulText:
-    """Return the body of a message. Raises NoText if all of it is encrypted."""
+    """Return the text of the body of an e-mail. Raises NoText if all of it is encrypted."""
     data = b"".join(without_wide_encoding(Source(data))).removeprefix(codecs.BOM_UTF8)
     if length := _apple_length.match(data):  # .emlx has it before the message, and a plist after it
         data = data[length.end() : length.end() + int(length[1])]
@@ -217,8 +218,8 @@ def _is_attachment(part: Message) -> bool:
 
 
 def _is_damaged(part: Message, data: bytes) -> bool:
-    """Return whether the parser has found a defect in a MIME part because of which its data may
-    still contain headers or undecoded base64."""
+    """Return whether a MIME part is malformed in such a way that its data may still contain headers
+    or undecoded base64."""
     if any(isinstance(one, errors.MissingHeaderBodySeparatorDefect) for one in part.defects):
         return b"\ncontent-t" in data.lower()  # a faulty line has ended the headers too early
     return any(isinstance(one, _DAMAGE) for one in part.defects)

@@ -66,7 +66,8 @@ def markdown_text(data: bytes, option: str, section: int | None = None) -> bytes
 
 
 def _without_placeholders(page: str) -> str:
-    """Remove tags such as `<script>` that are not closed, which would hide the rest of a page."""
+    """Remove start tags such as `<script>` from rendered Markdown if they are not all closed. An
+    unclosed one would hide the rest of the page's text."""
     for name, count in Counter(map(str.lower, _hiding_tag.findall(page))).items():
         if len(re.findall(rf"(?i)</{name}\b", page)) < count:
             page = re.sub(rf"(?i)<{name}(?:\s[^<>]*+)?>", " ", page)

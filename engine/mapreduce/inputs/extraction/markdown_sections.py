@@ -16,8 +16,8 @@ def sections(source: Source, size: int) -> Iterator[bytes]:
     """Yield a Markdown document in sections of about `size` bytes at most, cut between paragraphs
     if possible.
 
-    A section is larger if one line is. Raises Refusal for a line above the size limit of a
-    document.
+    A line is never cut, so a long line can make a section larger. Raises Refusal for a line that
+    exceeds the size limit for a whole document.
     """
     source, fence = without_wide_encoding(source), b""
     while data := source.read(_section_size(source, size)):

@@ -87,8 +87,9 @@ def _unescape(data: bytes) -> str:
 
 
 def pages(data: bytes, namespaces: _Names, hidden: _Names, is_too_large: bool) -> Iterator[Page]:
-    """Yield a `Page` for each page in a bundle. For a page that is not an article, such as a
-    redirect or a talk page, its `data` is None."""
+    """Yield a `Page` for each page in `data`, a part of a MediaWiki dump that consists of whole
+    pages. For a page that is not an article, such as a redirect or a talk page, its `data` is None.
+    """
     start, revisions = 0, [0, *find_tags(data, b"<revision>")]
     for end in find_tags(data, _END):
         page_start, start = start, end + len(_END)

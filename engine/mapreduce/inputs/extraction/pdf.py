@@ -32,7 +32,8 @@ _last_hyphen = re.compile(r"[-\xad](?<=[^\s\d-].)\n(?=\w)")
 
 
 def pdf_text(data: bytes, option: str) -> str | DoubtfulText:
-    """Return the text of all pages."""
+    """Return the text of all pages of a PDF file, as a `DoubtfulText` if it seems wrong or
+    incomplete. Raises Refusal if the file is encrypted or damaged."""
     try:
         document = pypdfium2.PdfDocument(data)
     except pypdfium2.PdfiumError as error:

@@ -45,8 +45,8 @@ _ABOVE = 230
 _accent = re.compile(f"[{''.join(_COMBINING)}\u0300-\u036f]")
 _stop = re.compile("[.,]")
 _NEAR, _LINE = 6, 200
-"""How many characters away an accent's letter is searched: normally `_NEAR`. `_LINE` applies to a
-raised accent, which PDFium moves to the end of its line."""
+"""The maximum distance, in characters, between an accent and the letter to which it belongs. It is
+normally `_NEAR`. It is `_LINE` for a raised accent, which PDFium moves to the end of its line."""
 _OVERLAP_MIN = 0.6
 """An accent belongs to a letter only if they overlap horizontally by more than this share of the
 narrower one's width."""
@@ -65,8 +65,8 @@ class _Accent(Record):
 
 
 def place_accents(characters: Characters) -> bool:
-    """Combine each separately drawn accent of a page with the letter that it is over or under, in
-    `characters.texts`. Return whether there were any."""
+    """Combine each separately drawn accent on a PDF page with the letter that it is over or under.
+    The result is stored in `characters.texts`. Return whether there were any such accents."""
     found = _find_letters(characters, _accent)
     if found:  # it would be slow to check the stops and commas of all other pages
         found += _find_letters(characters, _stop)

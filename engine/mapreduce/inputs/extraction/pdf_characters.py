@@ -97,12 +97,14 @@ class Characters:
         return bool(raw.FPDFText_HasUnicodeMapError(self._handle, index) == 1)
 
     def object_of(self, index: int) -> int:
-        """Return the address of the text object that draws a character, or 0."""
+        """Return the memory address of the PDFium text object that draws a character, which serves
+        as the object's ID. Returns 0 if there is none."""
         pointer = raw.FPDFText_GetTextObject(self._handle, index)
         return addressof(pointer.contents) if pointer else 0
 
     def font_of(self, index: int) -> int:
-        """Return the address of the font of a character, or 0."""
+        """Return the memory address of a character's font in PDFium, which serves as the font's ID.
+        Returns 0 if there is none."""
         pointer = raw.FPDFTextObj_GetFont(raw.FPDFText_GetTextObject(self._handle, index))
         return addressof(pointer.contents) if pointer else 0
 
@@ -152,7 +154,7 @@ class Characters:
 
     def leave_out_off_page(self) -> bool:
         """Remove from `texts` the characters that are drawn outside the visible page. Return
-        whether the page has any."""
+        whether the page has any such characters."""
         left, bottom, right, top = self._page_box
         if left >= right or bottom >= top:  # a faulty crop box, which viewers ignore
             return False

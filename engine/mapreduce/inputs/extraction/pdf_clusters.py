@@ -31,8 +31,9 @@ from engine.record import Record
 _KNOWN_LIGATURES = frozenset(
     normalize("NFKC", ligature) for ligature in "\ufef5\ufef7\ufef9\ufefb\ufdf2\ufdfa"
 ) | {"\u0644\u0644\u0647"}
-"""The letters of the common Arabic ligatures (lam with alef, and Allah) in reading order. A glyph
-with exactly this text needs no reversing, since the opposite order is never a ligature."""
+"""The letters of the common Arabic ligatures (lam with alef, and Allah) in reading order. If PDFium
+reports exactly this text for a glyph, it cannot have reversed the letters, since they form no
+ligature in the opposite order."""
 _JOINERS = ("\N{ZERO WIDTH NON-JOINER}", "\N{ZERO WIDTH JOINER}")
 _BLANK_MAX, _STROKE_MAX = 0.02, 0.14
 """Maximum height of the visible shape of a space, and of a kashida (the stroke that stretches an
@@ -81,8 +82,8 @@ def page_clusters(page: pypdfium2.PdfPage) -> list[Cluster]:
 
 
 def _without_room(joiner: Cluster) -> Cluster:
-    """Give a zero-width joiner or non-joiner the width 0 if the PDF draws it as a space, so that it
-    is not mistaken for one."""
+    """Set the width of a zero-width joiner or non-joiner to 0 if the PDF draws it as a blank, so
+    that it is not mistaken for a space."""
     text, place = joiner
     return Cluster(text, place._replace(right=place.left)) if _is_blank(place) else joiner
 
@@ -140,7 +141,8 @@ def _reveal_if_blank(text_object: Any) -> None:
 
 
 def _actual_text(text_object: Any) -> tuple[int, str | None]:
-    """Return the address and the text of an object's outermost `ActualText`, or (0, None)."""
+    """Return the memory address and the text of the outermost `ActualText` mark of a PDF text
+    object, or (0, None) if it has no such mark."""
     size = c_ulong()
     for index in range(raw.FPDFPageObj_CountMarks(text_object)):
         mark = raw.FPDFPageObj_GetMark(text_object, index)
@@ -158,7 +160,8 @@ def _actual_text(text_object: Any) -> tuple[int, str | None]:
 
 
 def _glyphs_by_object(characters: Characters) -> dict[int, list[Cluster]]:
-    """Return the glyphs of each text object, by its address."""
+    """Group the glyphs of a PDF page by the text object that draws them. The keys of the result are
+    the memory addresses of these objects."""
     texts = characters.texts
     drawn = [index for index, text in enumerate(texts) if text and not characters.is_added(index)]
     objects = {index: characters.object_of(index) for index in drawn}

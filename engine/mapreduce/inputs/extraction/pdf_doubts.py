@@ -15,8 +15,9 @@ from engine.record import Record
 _SAMPLES, _GARBLED_SAMPLES_MIN = 24, 8
 _WORD_REACH = 12
 _GARBLED_CHARACTERS_MIN = 500
-"""A long document causes a warning only if its garbled pages have more than this many characters. A
-page with just a heading or a formula gives too few samples to judge."""
+"""A PDF causes a warning about garbled text only if its garbled pages have more than this many
+characters, or more than half of its text. A page with just a heading or a formula gives too few
+samples to judge."""
 _common = re.compile("[aeinorstAEINORST0-9.,\u3041-\u30ff]")
 _COMMON_SHARE_MIN = 0.45
 """Text from a font without a Unicode mapping can still be right, if the font's codes happen to be

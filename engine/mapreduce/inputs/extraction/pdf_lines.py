@@ -18,7 +18,8 @@ _SHIFT_MAX, _SHIFT_IN_WORD_MAX = 0.4, 0.8
 """How far the baselines of two consecutive glyphs may differ if they are to count as one line, as
 shares of the font size. The larger limit applies inside a word."""
 _DIRECTIONS = {"L": "L", "R": "R", "AL": "R", "EN": "9", "AN": "9", "CS": ".", "ES": ".", "WS": " "}
-"""Maps Unicode's bidirectional classes to one-letter codes. Any other class becomes "?"."""
+"""Maps Unicode's bidirectional classes to one-character codes, so that regular expressions can find
+the runs of each writing direction. Any other class becomes "?"."""
 _left_to_right = re.compile(r"(?:9\.?)*+L(?:[^R]*L)?(?:[ .]?9)*|9(?:\.?9)*")
 _right_to_left = re.compile(r"R(?:[^L]*R)?")
 _bracket = re.compile(r"[()\[\]]")
@@ -41,7 +42,8 @@ def lines_text(clusters: list[Cluster]) -> str:
 
 
 def _lines(clusters: list[Cluster]) -> Iterator[list[Cluster]]:
-    """Yield the runs of consecutive clusters that have about the same baseline."""
+    """Split the glyphs of a PDF page into lines, and yield each line. A line is a run of
+    consecutive glyphs with about the same baseline."""
     line: list[Cluster] = []
     for cluster in clusters:
         if line and not _is_same_line(line[-1], cluster):

@@ -34,9 +34,11 @@ from engine.runtime.packets import (
 )
 
 MEMORY_BYTES = 512 << 20
-"""Limit of the memory of the process, in addition to the document itself."""
+"""Memory that the helper process may use to extract the text of one document, in addition to the
+size of that document."""
 SECONDS_MIN = 5
-"""Limit of the CPU time for a document, in addition to `Kind.seconds_per_mb`."""
+"""Seconds of CPU time that extracting any document may take. `Kind.seconds_per_mb` are added for
+each MB of its size."""
 _TEXT, _NO_TEXT, _REFUSED, _BROKEN = range(4)
 _BEAT_MS = 200
 _CRASHES = (signal.SIGABRT, signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGTRAP)
@@ -44,8 +46,8 @@ _TOO_MUCH_MEMORY = f"over the limit of {MEMORY_BYTES >> 20} MiB of memory for on
 
 
 class ProcessKilled(JobFailed):
-    """Raised if the helper process has ended for a reason other than the document that it was
-    extracting, such as a kill."""
+    """Raised if the helper process that extracts text has ended, and the document was not the
+    cause. For example, another program may have killed it."""
 
 
 @cache
@@ -124,7 +126,7 @@ class ExtractionProcess:
         return None
 
     def close(self) -> int | None:
-        """End the process, and return its exit code."""
+        """End the helper process, and return its exit code, or None if it was not running."""
         process, self._process = self._process, None
         if process is None:
             return None

@@ -51,8 +51,8 @@ _rewriter = html_tags.TagRewriter(
     ],
 )
 _FRAME_BYTES_MAX = 2000
-"""If a page has less text than this, the text may be only its menus. It is then checked for hidden
-content."""
+"""If fewer bytes of text than this are extracted from a web page, they may be only its menus. The
+page is then checked for hidden content."""
 _may_hide = re.compile(rb"hidden|none").search
 _declaration = re.compile(r"(?:^|;)\s*(display|visibility|vertical-align)\s*:\s*([\w-]+)")
 _line_hyphen = re.compile(rf"(?<=[^\W\d])[-\xad\u2010] *{LINE_END.decode()}+(?=\w)")
@@ -61,7 +61,8 @@ _initial = re.compile(r"\W?[^\W\d]\W?")
 
 
 def page_text(data: bytes, option: str) -> bytes | DoubtfulText:
-    """Return the text of a page, with a warning if nearly all is hidden until a script shows it."""
+    """Return the text of an HTML page. It comes with a warning if nearly all of the page's text is
+    hidden, as on a page that a script reveals."""
     text = html_text(data, option)
     if len(text) < _FRAME_BYTES_MAX < len(data) and _may_hide(data):
         whole = html_text(data, option, applies_attributes=False)
@@ -73,7 +74,7 @@ def page_text(data: bytes, option: str) -> bytes | DoubtfulText:
 def html_text(
     data: bytes, option: str, label: str = "", *, applies_attributes: bool = True
 ) -> bytes:
-    """Return the text of a page. `label` is the charset that its server has sent."""
+    """Return the text of an HTML page. `label` is the charset that the page's server has sent."""
     source, names = _rewriter.rewrite(charsets.to_utf8(data, option, label, detect_encoding))
     try:
         tree = HTMLTree.parse_from_bytes(source, "utf-8")

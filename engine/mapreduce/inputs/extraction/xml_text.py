@@ -164,8 +164,9 @@ def _break_mark(name: str, attributes: dict[str, str]) -> str:
 
 
 def _mark_division(found: re.Match[str]) -> str:
-    """Handle one hyphen that `_divided` has matched. If it divides a word at a line or page break,
-    join the halves with `LINE_HYPHEN`, and move any footnotes between them behind the word."""
+    """Return the replacement for a matched hyphen and the text after it. If the hyphen divides a
+    word at a line or page break, the halves are joined, with `LINE_HYPHEN` between them unless it
+    was a soft hyphen. Any footnotes between the halves are moved behind the word."""
     hyphen, between, second = found.groups()
     notes = _divided.sub(_mark_division, "".join(_note.findall(between)))
     breaks = _note.sub("", between)
@@ -194,12 +195,14 @@ def xml_file_text(data: bytes, option: str) -> str | DoubtfulText:
 
 
 def xml_text(data: bytes, option: str) -> str:
-    """Return the text of a document."""
+    """Return the text of an XML document with an unknown schema. Raises Refusal if it cannot be
+    parsed."""
     return _AnyWalker().read(Source(charsets.to_utf8(data, option).lstrip()))
 
 
 def stream_text(source: Source, option: str) -> Iterator[bytes]:
-    """Yield the text of XML of any size, in bounded memory. Raises Refusal."""
+    """Yield the text of an XML document piece by piece, in bounded memory however large it is.
+    Raises Refusal if it cannot be parsed."""
     encoding = charsets.encoding_of(source.fill(PIECE_BYTES)[:PIECE_BYTES], option, is_whole=False)
     pieces = source if encoding in ("", charsets.WELL_FORMED) else transcode(source, encoding)
     walker = _AnyWalker()

@@ -14,8 +14,9 @@ from engine.record import Record
 
 DEPTH_MAX = 1000
 SECTION_CHARACTERS = 1 << 20
-"""The extracted text is post-processed in sections of at most this many characters. To decide
-whether a hyphen belongs to a compound, only the same section is searched."""
+"""The extracted text is post-processed in sections of at most this many characters. A hyphen at the
+end of a line is kept if the same compound occurs elsewhere, and that search covers only one
+section."""
 BLOCK, LINE = "\0", "\1"
 """Internal markers for the end of a paragraph and of a line. They survive the normalization of
 white space, and cannot occur in XML."""
@@ -124,7 +125,9 @@ class Walker:
             self.write(text)
 
     def read(self, pieces: Iterable[bytes]) -> str:
-        """Return the text of the document. Raises Refusal. The caller limits time and memory."""
+        """Parse an XML document from `pieces` of its bytes, and return its whole text. Raises
+        Refusal if it cannot be parsed. This method does not limit time or memory, so the caller
+        must."""
         return "".join(self.stream(pieces))
 
     def stream(self, pieces: Iterable[bytes]) -> Iterator[str]:

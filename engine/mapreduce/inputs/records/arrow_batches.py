@@ -188,7 +188,8 @@ def table_of_list(records: list[Any], format_name: str, wanted: set[str]) -> Any
     """Convert a list of records to an Arrow table. Dicts give one column for each key, pairs give
     "key" and "value", and other records give a single column.
 
-    If `wanted` is not empty and all its columns exist, the other columns are left out.
+    Only the columns in `wanted` are kept, unless `wanted` is empty or names a column that does not
+    exist.
     """
     if format_name == "pairs":
         columns = {"key": [key for key, _ in records], "value": [one for _, one in records]}

@@ -11,7 +11,8 @@ from engine.mapreduce.inputs.records.csv_syntax import Dialect
 
 
 def explain_row(error: Exception, text: str, dialect: Dialect, first_name: str = "") -> str:
-    """Return why a record is unreadable, and the setting that may make it readable."""
+    """Return the text that says why a CSV row is unreadable and, if possible, which setting may
+    make it readable."""
     reason = str(error)
     if isinstance(error, csv.Error):
         if "end of data" in reason:

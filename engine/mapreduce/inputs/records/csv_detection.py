@@ -26,7 +26,8 @@ _number = re.compile(r"[-+(]?[$€£]?\.?\d[\d.,:/ +TZe-]*[%)]?")
 
 
 def sample_rows(sample: str, dialect: Dialect) -> list[list[str]]:
-    """Return the first rows of a text, also if they are malformed."""
+    """Parse the first rows of a CSV sample, and return them. Malformed rows are accepted, and cause
+    no error."""
     rows = parse_rows(sample, dialect, strict=False)
     return list(islice(filter(None, rows) if dialect.comment else rows, _SAMPLE_ROWS))
 
@@ -228,7 +229,7 @@ def _below_titles(
 
 
 def filled_width(row: list[str]) -> int:
-    """Return the number of fields without the blank ones at the end."""
+    """Return the number of fields in a CSV row, not counting the blank ones at its end."""
     return max((number for number, field in enumerate(row, 1) if field.strip()), default=0)
 
 
@@ -245,8 +246,8 @@ def _cells(line: str, dialect: Dialect) -> list[str]:
 
 
 def _is_table(rows: list[list[str]]) -> bool:
-    """Return whether the first row can be a header for the others: more than half of them have a
-    matching number of fields."""
+    """Return whether the first row can be a header for the others: more than half of the other rows
+    have as many fields as the first, not counting empty fields at the end."""
     least, most = filled_width(rows[0]), len(rows[0])
     fitting = sum(len(row) >= least and not any(row[most:]) for row in rows[1:])
     return 2 * fitting > len(rows) - 1

@@ -136,11 +136,12 @@ class _LayoutReader:
         return Layout(dialect, tuple(header), names, required, end, self.verbatim, *doubts)
 
     def _check_first_row(self, sample: str, dialect: Dialect) -> Layout | None:
-        """Check whether a file seems to have a header although the job sets `csv_columns`, and
-        prepare a warning if so.
+        """For a job that sets `csv_columns`, check whether the file seems to have a header
+        nevertheless, and prepare a warning if so.
 
-        Returns the layout with that header if it overrides `csv_columns` (see
-        `CsvSettings.may_have_header`), and otherwise None.
+        Normally `csv_columns` still applies, and None is returned. But if that attribute may be the
+        job's own data (`CsvSettings.may_have_header`), the file's header wins, and the layout with
+        that header is returned.
         """
         settings = self.settings
         row = tuple(text.strip() for row in sample_rows(sample, dialect)[:1] for text in row)
@@ -204,7 +205,7 @@ class _LayoutReader:
         Return the dialect and a sample from there on.
 
         If that is not certain, nothing is skipped, and a warning may be prepared. Raises JobFailed
-        if the first line then cannot be the header.
+        if nothing is skipped although the first line cannot be the header.
         """
         rows = sample_rows(sample, dialect)
         table = find_table(sample, self.candidates, rows)
@@ -309,8 +310,9 @@ def _mark_of_first_line(sample: str, rows: list[list[str]]) -> str:
 
 
 def _may_be_one_column(rows: list[list[str]]) -> bool:
-    """Return whether the first row may be the header of a table with one column, and not a title:
-    it is a single word, a value follows directly, and no row is wider."""
+    """Return whether the first row may be the header of a table with one column, and not a title.
+    That is so if it is a single word, the second row is not empty, and no row has more fields than
+    the first."""
     is_name = filled_width(rows[0]) == 1 and re.fullmatch(r"#?[\w.-]+", rows[0][0].strip())
     fit = len(rows[0]) <= 2 and all(len(row) in (0, len(rows[0])) for row in rows)
     return bool(is_name) and fit and len(rows) > 1 and any(rows[1])

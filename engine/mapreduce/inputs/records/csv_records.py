@@ -61,13 +61,14 @@ class CsvReader(FieldReader):
     def read_range(
         self, document: Document, file: BinaryIO, start: int, end: int, block_bytes: int
     ) -> Iterator[Block]:
-        """Yield the rows that begin in a range."""
+        """Yield blocks with the CSV rows that begin in bytes [start, end) of a file, without the
+        header."""
         layout = read_layout(document.path, file, self._settings)
         document, start = document._replace(layout=layout), max(start, layout.start)
         return self.cut(document, self.read_from(file, start, end), block_bytes, start, end, 0)
 
     def read_stream(self, document: Document, source: Source, block_bytes: int) -> Iterator[Block]:
-        """Yield all rows of a document."""
+        """Yield all rows of a CSV document in blocks, without the header."""
         size = 4 * SAMPLE_BYTES
         while True:
             head = _Head(source.fill(size)[:size])
@@ -104,7 +105,7 @@ class CsvReader(FieldReader):
         return record_too_long(offset)
 
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
-        """Return a dict for each row."""
+        """Parse a block, and return a dict from column name to value for each row."""
         delimiter, rows = self.plain_rows(block)
         if rows:
             return csv_rows(
@@ -124,8 +125,8 @@ class CsvReader(FieldReader):
         return records
 
     def plain_rows(self, block: Block) -> tuple[str, int]:
-        """Return the delimiter, and the number of rows if the block is regular enough for the fast
-        parsers. The number is 0 if the block needs Python's `csv` module."""
+        """Check whether a block is regular enough for the fast CSV parsers. Return its delimiter
+        and its number of rows. The number is 0 if the block needs Python's `csv` module instead."""
         layout = layout_from(block.document.layout)
         extracted = layout.names and _extract_column(block.data, layout, 0)
         if extracted:
@@ -181,7 +182,8 @@ class CsvReader(FieldReader):
             note(InputNote(CSV_COMMENT, path, 1, detail=detail))
 
     def _note_merged_rows(self, block: Block, rows: int) -> None:
-        """Add a note if a stray quote may have merged some of the lines of a block."""
+        """Report an `InputNote` for a warning if a stray quote may have merged several lines of a
+        block into one field."""
         layout, data = layout_from(block.document.layout), block.data
         if not layout.may_lack_quoting:
             return
@@ -282,7 +284,8 @@ class _WrongWidth(Exception):
 
 
 def _make_record(row: list[str], layout: Layout) -> dict[str, str] | None:
-    """Return the record of a row, or None for an empty row or a repeated header."""
+    """Convert the fields of a CSV row to a dict by column name. Returns None for an empty row or a
+    repeated header. Raises _WrongWidth if the row has too few or too many fields."""
     names, required = layout.names, layout.required
     if not row or (not layout.verbatim and _is_filler(row, layout)):
         return None

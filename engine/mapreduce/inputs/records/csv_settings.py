@@ -35,7 +35,7 @@ class CsvSettings(Record):
     """Names of the settings that were given as command-line flags, such as "csv-quote"."""
     may_have_header: bool = False
     """True if the job's attribute `csv_columns` may be its own data and not a setting. A file whose
-    first row has one of these names is then read with that row as its header."""
+    first row has one of the names in `csv_columns` is then read with that row as its header."""
 
 
 def csv_settings(job: Job, flags: Mapping[str, str], app: str) -> CsvSettings:

@@ -84,7 +84,8 @@ class FieldReader(RecordReader):
         return columns
 
     def field_values(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
-        """Return the text of `--field` in each record, or None."""
+        """Return the text of `--field` in each record of a block, with None for a record that lacks
+        the field."""
         columns = self.read_fields(
             block, field_names(self.reading.field), BLANK_LINE, on_unreadable
         )

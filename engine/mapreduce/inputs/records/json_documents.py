@@ -30,7 +30,7 @@ _BEGINNING = re.compile(rb"(?:\xef\xbb\xbf)?\s*([\[{])")
 
 
 def is_json_lines(source: Source) -> bool:
-    """Return whether JSON has one record in each line, as far as its first lines show."""
+    """Return whether a JSON file has one record on each line, judging by its first lines."""
     size = HEAD_BYTES
     while True:
         data = source.fill(size)

@@ -55,8 +55,8 @@ class JsonReader(FieldReader):
     def uses_returns(self, source: Source) -> bool:
         """Return whether the lines of a JSON file end with carriage returns alone.
 
-        For JSON that is not in lines, the answer is False unless its beginning has a carriage
-        return. Such a file may be one huge line, which should not be searched to its end.
+        If the file is not JSON lines, it may be one huge line, which should not be searched to its
+        end. The answer is then False at once if the file's beginning has no carriage return.
         """
         has_lines = (
             self._has_lines(source) or source.fill(HEAD_BYTES).find(b"\r", 0, HEAD_BYTES) >= 0
@@ -67,7 +67,7 @@ class JsonReader(FieldReader):
         return not self.reading.field or is_json_lines(source)
 
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
-        """Return the value of each line that is not blank."""
+        """Parse each non-blank line of a block as JSON, and return the values."""
         return self._parse(block, on_unreadable)
 
     def _parse(self, block: Block, on_unreadable: OnUnreadable, **hooks: Any) -> list[Any]:

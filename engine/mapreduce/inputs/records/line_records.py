@@ -42,7 +42,8 @@ class LineReader(RecordReader):
 
 
 class FileReader(RecordReader):
-    """Reader of `records = "files"`: a document is one block, also if it is empty."""
+    """Reader of `records = "files"`, in which each document is one record and one block, even an
+    empty document."""
 
     counts_lines = False
 
@@ -79,5 +80,5 @@ class FileReader(RecordReader):
         yield Block(document, data, 0, len(data), 0)
 
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[str]:
-        """Return the text as the only record."""
+        """Return a list with one record: the whole text of the document."""
         return [block.data.decode("utf-8", "replace").lstrip(BYTE_ORDER_MARK)]

@@ -1,7 +1,8 @@
 """Checks before a job starts that `parquet_columns` and `partition_columns` match its inputs.
 
-One input with a column is enough: the tables of a join differ, and so do old and new files of one
-table. Files are opened only until everything is found.
+It is enough if each column exists in one input, because the tables of a join have different
+columns, and so may old and new files of one table. Files are opened only until all columns are
+found.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _LISTED_CHARACTERS = 1000
 
 def check_named_columns(app: str, inputs: InputList, documents: DocumentReader) -> None:
     """Raise UsageError if `parquet_columns` names a column that no input has, or if
-    `partition_columns` is set and no input has any.
+    `partition_columns` is set although no input lies below a partition folder such as `day=1`.
 
     This opens input files, and so may also raise the errors of reading them.
     """
@@ -79,7 +80,8 @@ def _check_settings(app: str, reading: Reading) -> None:
 
 
 def _open_all(inputs: InputList, documents: DocumentReader) -> Iterator[str]:
-    """Open each file and member of an archive, and yield its path."""
+    """Open each input file, and each member of an input archive, and yield its path. Opening a
+    Parquet file makes its reader record the file's columns."""
     # The last file is likely to belong to the other table of a join.
     last: list[InputFile] = inputs.between(len(inputs) - 1, len(inputs)) if len(inputs) > 2 else []
     for entry in chain(last, inputs):

@@ -126,7 +126,8 @@ def _decode_pages(read_page: Callable[[], _Page], decode: Callable[..., None], r
 
 
 def _read_page(source: PageReader, codec: str, has_levels: bool) -> _Page:
-    """Return the type of the next page, its number of values, their encoding and their bytes."""
+    """Read the next page of a Parquet column, and return (type of the page, number of values, their
+    encoding, their decompressed bytes)."""
     header = source.fields()
     kind, size, page = header[1], header[2], source.take(header[3])
     _expect(4 not in header or header[4] % (1 << 32) == crc32(page))
@@ -155,7 +156,7 @@ def _decompress(page: memoryview, codec: str, size: int) -> memoryview:
 
 def _are_all_defined(levels: memoryview, count: int) -> bool:
     """Return whether the definition levels of a page say that none of its `count` values is null.
-    They must do so in a single run."""
+    Only the usual encoding of that, a single RLE run, gives True."""
     source = PageReader(levels)
     return source.varint() == count << 1 and bytes(source.rest()) == b"\x01"
 

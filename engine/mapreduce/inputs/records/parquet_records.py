@@ -84,13 +84,16 @@ class ParquetReader(FieldReader):
         even in the middle of a row group."""
 
     def prefers_stream(self, file: BinaryIO, size: int) -> bool:
-        """Return whether most of a file is one row group that is larger than a split."""
+        """Return whether one worker should decode the whole Parquet file for all tasks. That is so
+        if a single row group has most of the file's data, and more than `_STREAM_BYTES_MIN`
+        uncompressed bytes."""
         sizes = _group_sizes(file, size)
         return max(sizes, default=0) > max(_STREAM_BYTES_MIN, _STREAM_SHARE * sum(sizes))
 
     def split_ends(self, path: str, file: BinaryIO, size: int, step: int) -> Sequence[int] | None:
         """Cut a file into ranges, and return their end offsets. Each range covers about `step`
-        bytes of the file, and about `split_bytes` of decoded data at most."""
+        bytes of the file. Unless the job has `--field`, a range is shorter if its data would decode
+        to more than about `Reading.split_bytes`."""
         if self.reading.field:  # then the planner need not import pyarrow: see `group_boundary`
             return super().split_ends(path, file, size, step)
         with _explain_errors(path):
@@ -170,7 +173,7 @@ class ParquetReader(FieldReader):
         return [names | record if isinstance(record, dict) else record for record in records]
 
     def extract(self, block: Block, name: str, separator: bytes, as_label: bool) -> Extracted:
-        """Return the text of a column."""
+        """Extract the text of the field `name` from every row of a block."""
         return column_text(batch_of(block), name, separator, as_label)
 
     def field_types(self, block: Block, position: int) -> dict[str, str]:
@@ -249,11 +252,12 @@ def _decoded_sizes(
 def _cut_groups(
     groups: list[tuple[int, float]], size: int, joined: tuple[int, int], whole: tuple[int, int]
 ) -> list[int]:
-    """Divide a file's row groups into ranges, and return their end offsets. `groups` has the rows
-    and the decoded bytes of each group.
+    """Divide a file's row groups into ranges, and return their end offsets. `groups` has the number
+    of rows and the decoded size of each group.
 
     `joined` and `whole` are limits of the form (stored bytes, decoded bytes). Consecutive small
-    groups share a range up to `joined`. A group above `whole` is cut into several ranges.
+    groups share a range as long as it stays within `joined`. A group that exceeds `whole` is cut
+    into several ranges.
     """
     rows = sum(count for count, _ in groups)
     cuts, row, filled = [], 0, 0.0
@@ -269,7 +273,8 @@ def _cut_groups(
 
 
 class _Cursor:
-    """Position in an open Parquet file."""
+    """Reader of an open Parquet file that remembers its position, so that the next range of rows
+    can continue in the middle of a row group."""
 
     def __init__(
         self, document: Document, file: BinaryIO, columns: list[str] | None, batch_rows: int
@@ -298,8 +303,8 @@ class _Cursor:
         self._columns = columns_for(self.schema, self._file.reader.column_paths, names)
 
     def group_boundary(self, row: int) -> int:
-        """Round `row` up to the start of the next row group, so that one task reads the whole
-        group. A row inside a very large group is returned unchanged.
+        """Round `row` up to the next boundary between row groups, so that the group which contains
+        it is read by a single task. A row inside a very large group is returned unchanged.
 
         Decoding a column takes about as long as counting its words, so it rarely pays for two tasks
         to decode the same group.

@@ -33,8 +33,8 @@ class RecordFormat(Record):
     """The file suffixes for which `records = "auto"` chooses this format."""
     content: str = TEXT
     has_lines: bool = False
-    """True if the format is based on lines. In a file that has carriage returns but no newlines,
-    these are then converted to newlines."""
+    """True if the format is based on lines. If a file in such a format has carriage returns but no
+    newlines, its carriage returns are converted to newlines."""
     has_fields: bool = False
     """True if the records have named fields, which `--field` can select."""
 
@@ -42,7 +42,8 @@ class RecordFormat(Record):
 LINES, WORDS, AUTO, EXTRACTED = "lines", "words", "auto", "documents"
 WHOLE_TEXTS = ("files", EXTRACTED)
 TEXTS = (LINES, WORDS, *WHOLE_TEXTS)
-"""Formats of running text, into which documents such as HTML can be extracted."""
+"""The record formats that treat their input as running text. Only with these can a job read the
+extracted text of documents such as HTML."""
 MEMORY_LIST, MEMORY_TABLE = "engine-list", "engine-table"
 MEMORY_SUFFIXES = (f".{MEMORY_LIST}", f".{MEMORY_TABLE}")
 """Suffixes of the files in which `run` saves in-memory inputs. The suffix decides the format of

@@ -110,8 +110,8 @@ class WordReader(RecordReader):
     def _context(
         self, block: Block, end: int, read: Callable[[int, int], bytes], before: bytes
     ) -> bytes:
-        """Return the last words before offset `end` of a text, which n-grams that continue after
-        `end` need.
+        """Return the last words before offset `end` of a text, with which an n-gram that ends after
+        `end` may begin.
 
         `read(size, offset)` reads the text. `before` has the words that precede the text itself.
         """
@@ -129,8 +129,9 @@ class WordReader(RecordReader):
             window *= 4
 
     def _context_of(self, block: Block, before: bytes, text: bytes) -> tuple[bytes, bool]:
-        """Return the last words of `before + text` that following n-grams need, and whether they
-        are complete, so that reading further back could not change them."""
+        """Return the last words of `before + text` with which an n-gram that ends in the following
+        text may begin. The second result is True if reading further back could not change these
+        words."""
         if self.reading.word_rule is None:
             from engine.kernels.ngrams import ngram_context
 

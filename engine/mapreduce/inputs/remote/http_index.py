@@ -28,7 +28,8 @@ class IndexPage(Record):
     """The linked paths, relative to the folder and still percent-encoded. The path of a subfolder
     may end with "/"."""
     doubt: str
-    """The reason why the page may not list all files, such as further pages, or ""."""
+    """The reason why this index page may not list all files of its folder, for example that it
+    continues on further pages. It is "" if there is no such reason."""
 
 
 class _Links(HTMLParser):

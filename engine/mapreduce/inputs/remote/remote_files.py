@@ -115,8 +115,8 @@ class RemoteFile(io.RawIOBase):
         return len(data)
 
     def _read_blocks(self, start: int, end: int) -> bytes:
-        """Download bytes [start, end), or a prefix of them. A prefix consists of one or more whole
-        blocks of `BLOCK_BYTES`."""
+        """Download bytes [start, end), and return them. If the response ends early, the result is
+        shorter, but consists of one or more whole blocks of `BLOCK_BYTES`."""
         try:
             data = self._read(start, end)
             while len(data) < min(BLOCK_BYTES, end - start):
@@ -208,10 +208,10 @@ class _StoredFile:
 class _HttpFile:
     """Access to a file on an HTTP server, for `RemoteFile`.
 
-    Responses with the version that the file had when it was listed are read as they arrive. If a
-    response has another version, the whole file is downloaded to a temporary copy, and compared
-    with the checksums of all that the job has read. Reading continues from that copy. So the job
-    never mixes two different contents.
+    A response is read as it arrives if its version (ETag or time) is the one that the file had when
+    it was listed. If a response has another version, the whole file is downloaded to a temporary
+    copy, and compared with the checksums of all that the job has read. Reading continues from that
+    copy. So the job never mixes two different contents.
     """
 
     def __init__(self, url: str, identity: Identity, scratch: str | None, shared: str) -> None:
@@ -322,10 +322,8 @@ def _changed(url: str) -> JobFailed:
 
 
 def download(url: str, file: IO[bytes]) -> str:
-    """Write the file at a URL to an empty `file`; return a warning, or "".
-
-    Raises an EngineError, or OSError for a full disk.
-    """
+    """Download the file at a URL into `file`, which must be empty. Return a warning about the
+    download, or "". Raises an EngineError if the download fails, or OSError for a full disk."""
     return retry(url, partial(_download_once, url, file))
 
 

@@ -133,8 +133,8 @@ class RemoteFinder:
 
     def _examine_link(self, tree: _Tree, path: str) -> Info | None:
         """Find out whether a link without a trailing slash leads to a file or a folder. Return the
-        file's size and version, or None for a folder. A link that the job does not need gives {}.
-        """
+        file's size and version, or None for a folder. The result is {} if the job does not need the
+        link."""
         url, has_suffix = tree.root + path + self._query, "." in path.rpartition("/")[2]
         is_wanted = tree.match(path) is not None
         if not is_wanted and not (tree.may_contain(path) and not has_suffix):
@@ -250,7 +250,7 @@ class RemoteFinder:
                         yield folder + name, manifest
 
     def _list_names(self, folder: str) -> list[str]:
-        """Return the names in a folder, or none if it cannot be listed."""
+        """Return the names in a remote folder, or an empty list if it cannot be listed."""
         url = f"{folder}/{self._query}"
         with suppress(EngineError):
             if is_http(url):
@@ -311,7 +311,8 @@ class _Tree:
         return None
 
     def may_contain(self, folder: str) -> bool:
-        """Return whether files below a folder, which has no final slash, may match."""
+        """Return whether a folder may hold files that the job reads, judging by the glob pattern
+        and by `--exclude`. `folder` must not end with a slash."""
         name = self._decode(folder)
         fits = all(level(part) for level, part in zip(self.levels, name.split("/"), strict=False))
         if not fits or is_hidden_match(name, self.pattern):
@@ -339,7 +340,8 @@ def _folders_of(path: str) -> list[str]:
 
 
 def _walk_store(tree: _Tree, folder: str) -> None:
-    """Add the entries below a folder, without the empty objects that only mark folders."""
+    """List a folder of an object store, and add the entries below it to `tree`. Empty objects that
+    only mark folders are not added as files."""
     url, is_whole = tree.root + folder, folder.count("/") >= len(tree.levels)
     entries = retry(url, partial(_list_stored, url, is_whole=is_whole))
     for path, info in entries:
@@ -409,9 +411,9 @@ def _begins_with_tag(url: str) -> bool:
 
 
 def _is_generated(url: str, info: Info) -> bool:
-    """Return whether a URL seems to be generated anew for each request, because its version is
-    missing or changes every time. Its content may then change too, so it must be downloaded only
-    once."""
+    """Return whether the server seems to generate the file at a URL anew for each request, because
+    the file's version (ETag or time) is missing or changes every time. Its content may then change
+    too, so it must be downloaded only once."""
     seen = [identity_of(info)]
     changed, now = parse_time(info["Last-Modified"]), parse_time(info["Date"])
     may_be_clock = not info["ETag"] and changed and now and abs(now - changed) <= 1

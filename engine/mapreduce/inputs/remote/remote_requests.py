@@ -80,7 +80,8 @@ def is_s3(url: str) -> bool:
 
 
 def open_system(url: str, access: str = "read") -> tuple[Any, str]:
-    """Return the file system of a URL, and its path there. Raises UsageError."""
+    """Return the fsspec file system for a URL, and the URL's path in that file system. Raises
+    UsageError if the URL is not supported, or needs a package that is not installed."""
     name, scheme = public_name(url), url.partition("://")[0].lower()
     if "::" in scheme or (re.search(r"::\w+://", url) and not is_http(url)):
         raise UsageError(f"{scheme}://…: chained URLs cannot be {access}; give the last one alone.")
@@ -200,8 +201,8 @@ def status_error(url: str, status: int, headers: Mapping[str, str]) -> EngineErr
 
 
 def s3_reply(error: BaseException | None) -> dict[str, Any]:
-    """Return the S3 response, as botocore has parsed it, that caused an exception or one of its
-    causes. Returns {} if there is none."""
+    """Return the S3 response that botocore has attached to an exception, or to an exception in its
+    chain of causes. Returns {} if there is none."""
     while error is not None and not isinstance(getattr(error, "response", None), dict):
         error = error.__cause__
     return getattr(error, "response", {})

@@ -26,7 +26,7 @@ parameters that may change when the same file is signed again.
 
 
 def is_http(url: str) -> bool:
-    """Return whether the scheme of a URL is that of HTTP."""
+    """Return whether a URL begins with `http://` or `https://`."""
     return url[:8].lower().startswith(("http://", "https://"))
 
 
