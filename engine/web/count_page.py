@@ -80,7 +80,8 @@ def render_page(counts: WordCounts) -> bytes:
 
 
 def _words(counts: WordCounts, names: list[str]) -> str:
-    """Return the sections of the comparison, the most frequent words and the Zipf plot."""
+    """Return the HTML for three sections of a word count's page: the comparison of two corpora, the
+    most frequent words, and the Zipf plot."""
     # The limits of a comparison are for both corpora together, so the list of one cannot use them.
     limits = (counts.min_count, counts.min_documents) if len(names) == 1 else (1, 1)
     rankings = [

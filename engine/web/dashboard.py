@@ -79,7 +79,8 @@ class BackgroundPoller:
 
 
 def metrics_text(store: StoreStatus) -> str:
-    """Return the metrics as Prometheus text."""
+    """Return the metrics of a store in the text format of Prometheus. Print a notice for each of
+    its clusters that could not be polled."""
     samples = {}
     for name, cluster in store.clusters.items():
         if cluster.problem:
@@ -93,7 +94,8 @@ def serve_dashboard(
 ) -> None:
     """Serve the dashboard of a store until a signal ends the process.
 
-    Keys are shown only if `keys` is set. Raises UsageError, or RefusedError if the port is in use.
+    The list of slow requests shows the names of the store's keys only if `keys` is set. Raises
+    UsageError, or RefusedError if the port is in use.
     """
     with BackgroundPoller(store, keys=keys) as poller:
         paths: dict[str, Callable[[], Response]] = {

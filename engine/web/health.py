@@ -28,8 +28,8 @@ class Health(Record):
 
 
 class GroupMembers(Record):
-    """Voters and learners of a Raft group, as replica IDs. Only members that belong to the polled
-    cluster are listed, whereas `votes` is the total number of voters."""
+    """Voters and learners of a Raft group, as replica IDs. The lists have only the replicas that
+    are polled, but `votes` counts all voters of the group."""
 
     voters: tuple[int, ...]
     learners: tuple[int, ...]
@@ -121,7 +121,7 @@ def check_store_health(store: StoreStatus) -> Health:
 
 
 def _warnings(cluster: ClusterStatus, group: GroupMembers) -> list[str]:
-    """Return sentences about further problems, which do not affect availability."""
+    """Return sentences about those problems of a cluster that do not affect its availability."""
     sentences = [warning.message for warning in find_warnings(cluster.statuses)]
     sentences += _replica_warnings(cluster)
     known = {*group.voters, *group.learners}

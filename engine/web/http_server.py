@@ -210,19 +210,20 @@ class HttpServer(ThreadingHTTPServer):
         self.server_name, self.server_port = HOST, self.server_address[1]
 
     def verify_request(self, request: Any, client_address: Any) -> bool:
-        """Return whether the number of connections allows another one."""
+        """Accept a new connection and return True, unless `CONNECTIONS_MAX` are open already."""
         if len(self._open) >= CONNECTIONS_MAX:
             return False
         self._open[request] = monotonic()
         return True
 
     def shutdown_request(self, request: Any) -> None:
-        """Forget a connection that has ended."""
+        """Close a connection, and remove it from those that count as open."""
         self._open.pop(request, None)
         super().shutdown_request(request)
 
     def service_actions(self) -> None:
-        """Close connections that exceed the time limit, also if they send slowly."""
+        """Close the connections that have been open for longer than `REQUEST_SECONDS`, even if
+        their clients are still sending."""
         oldest = monotonic() - REQUEST_SECONDS
         for request, started_at in list(self._open.items()):
             if started_at < oldest:
@@ -239,7 +240,8 @@ class HttpServer(ThreadingHTTPServer):
 
 
 def parse_port(listen: str) -> int:
-    """Parse `127.0.0.1:PORT` or PORT; 0 selects a free one. Raises UsageError."""
+    """Return the port in an address of the form `127.0.0.1:PORT` or `PORT`. Port 0 means any free
+    port. Raises UsageError for any other address."""
     host, _, port = listen.rpartition(":")
     is_valid = port.isascii() and port.isdecimal() and int(port) <= 65535
     if not is_valid or host not in ("", HOST) or listen.startswith(":"):
@@ -264,7 +266,8 @@ def serve(listen: str, paths: Paths, *, as_json: bool, first: str = "/") -> NoRe
 
 
 def serve_text(listen: str, text: Callable[[], str], *, as_json: bool) -> NoReturn:
-    """Serve this text at /metrics, for Prometheus."""
+    """Serve /metrics for Prometheus until a signal ends the process. The function `text` is called
+    for each request, and returns the response."""
     paths = {"/metrics": lambda: Response(PROMETHEUS, text().encode())}
     serve(listen, paths, as_json=as_json, first="/metrics")
 

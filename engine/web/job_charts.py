@@ -46,7 +46,7 @@ def _percent(part: float, whole: float) -> str:
 
 
 def meter(fraction: float, kind: str) -> str:
-    """Return a progress bar in the colour of this kind of task."""
+    """Return a progress bar as SVG, in the colour for this `kind` of task."""
     bar = f'<rect class="{kind}" width="{_percent(fraction, 1)}" height="100%" rx="4"/>'
     return f'<svg class="meter" aria-hidden="true">{bar}</svg>'
 

@@ -176,7 +176,7 @@ def _list(title: str, items: list[str], note: str = "") -> str:
 
 
 def _errors(status: Status) -> str:
-    """Return the errors, the newest first."""
+    """Return an HTML list of a job's errors, the newest first."""
     items = []
     for error in reversed(status["errors"]):
         where = [f"after {format_duration(error['seconds'])}"]
@@ -218,7 +218,7 @@ def _step_prefix(status: Status, step: int) -> str:
 
 
 def _workers(status: Status) -> str:
-    """Return the processor time and memory of each worker process."""
+    """Return an HTML table with the processor time and the memory of each worker process."""
     columns = ["CPU time", "Peak memory"]
     if not has_ended(status):
         columns = ["CPU", "Memory", *columns]

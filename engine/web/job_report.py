@@ -26,7 +26,7 @@ def default_report_path(out: str) -> str:
 
 
 def _local_path(out: str) -> str:
-    """Return the path of a `file://` URL; any other output as it is."""
+    """Return the local path of a `file://` URL. Return any other path or URL unchanged."""
     return unquote(urlsplit(out).path) if out.startswith("file://") else out
 
 

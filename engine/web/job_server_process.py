@@ -107,7 +107,8 @@ class StatusResponder:
         self._changed.notify_all()
 
     def finish(self) -> None:
-        """Wait until all open pages have the last status."""
+        """Mark the job as ended, and wait a short time for all open browser pages to fetch its
+        final status."""
         with self._changed:
             self._ended = True
             self._changed.notify_all()

@@ -122,7 +122,8 @@ def _grid(x: Axis, y: Axis) -> list[str]:
 
 
 def _marks(plot: Plot, x: Axis) -> list[str]:
-    """Return a line for each event; a text that repeats is written only at its first line."""
+    """Return the SVG for a plot's events: a vertical line and a label for each. If several events
+    have the same text, only the first gets a label."""
     shapes = []
     rows: dict[str, int] = {}
     for value, text in plot.marks:

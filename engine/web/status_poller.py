@@ -51,7 +51,7 @@ class ClusterStatus(Record):
 
     @property
     def leader(self) -> int:
-        """ID of the leader with the latest term; 0 if there is none."""
+        """Return the ID of the leader with the latest term, or 0 if there is no leader."""
         try:
             return int(leading({str(number): one for number, one in self.statuses.items()}))
         except EngineError:
@@ -141,15 +141,16 @@ class StatusPoller(Closeable):
         return {name: result[name] for name in clusters}
 
     def _may_answer(self, address: str) -> bool:
-        """Return whether it is worth polling an address. It is not if it is a local socket at which
-        nothing listens."""
+        """Return whether an address is worth polling. The result is False only for a local socket
+        at which no process listens."""
         is_local = address.startswith("ipc:///") and address not in (self._via or ())
         return not is_local or address in self._connected or has_listener(address)
 
     def _status(
         self, now: float, cluster: ClusterEndpoints, replies: Mapping[str, Status]
     ) -> ClusterStatus:
-        """Return the status of a cluster from the replies by endpoint."""
+        """Build the status of a cluster from `replies`, which maps the admin endpoint of each
+        replica to its reply."""
         members = tuple(
             PolledReplica(one.id, one.member or self._members.get(one.admin, 0), one.admin)
             for one in cluster.replicas
@@ -164,8 +165,8 @@ class StatusPoller(Closeable):
         return ClusterStatus(now, members, statuses, processes, problem)
 
     def ask(self, requests: Mapping[str, Any]) -> dict[str, Any]:
-        """Send a request to each of these admin endpoints, and return the replies by endpoint. The
-        requests get a new number."""
+        """Send a request to each of these admin endpoints, and return the replies by endpoint. Each
+        request is given a new sequence number before it is sent."""
         self._refusal = ""
         if not requests:
             return {}

@@ -91,12 +91,13 @@ class StoreDashboardData:
 
 
 def _join_rows(groups: Mapping[str, dict[str, Any]], key: str) -> list[dict[str, Any]]:
-    """Return the rows of all groups under this key, each with its group."""
+    """Concatenate the lists that the dashboard data of all groups have under `key`. Each row gets
+    the name of its group as the entry "group"."""
     return [{"group": name, **row} for name, state in groups.items() for row in state[key]]
 
 
 def _sum_rates(groups: Iterable[Iterable[RequestRates]]) -> list[RequestRates]:
-    """Return the rates of all groups together."""
+    """Add up the request rates of all groups, for each point in time."""
     by_time: defaultdict[float, list[RequestRates]] = defaultdict(list)
     for rates in groups:
         for rate in rates:

@@ -21,8 +21,9 @@ from engine.web.status_poller import Cluster, ClusterStatus, StatusPoller
 CONTROLLER = "controller"
 NEWEST = -1
 SECONDS_PER_SHARD = 1e-3
-"""The shard map is fetched at most once in this many seconds times the number of shards. A large
-map is fetched rarely, because a group serves no requests while it lists thousands of shards."""
+"""Minimum time between two fetches of the shard map, per shard: with 0.001, a map of 5,000 shards
+is fetched at most every 5 s. A large map is fetched rarely, because a group serves no requests
+while it lists thousands of shards."""
 
 
 class MonitoredStore(Record):
@@ -41,7 +42,8 @@ class MonitoredStore(Record):
 
     @property
     def title(self) -> str:
-        """Return the name of its folder or file, or else its endpoints without their scheme."""
+        """Return a short name for the store: the name of its folder or cluster file, or else its
+        endpoints without their scheme."""
         if "://" in self.cluster:
             return ", ".join(one.partition("://")[2] for one in self.cluster.split(","))
         return os.path.basename(os.path.abspath(self.cluster))
@@ -66,8 +68,8 @@ class StoreStatus(Record):
     """Status of a store at one time of the monotonic clock.
 
     `clusters` has the status of each group by its number, and that of the shard controller. A store
-    that is not sharded has a single cluster, with the name "". `configuration` is None if it is not
-    sharded or if no replica answers.
+    that is not sharded has a single cluster, with the name "". `configuration`, the shard
+    configuration, is None if the store is not sharded or if no replica answers.
     """
 
     time: float
@@ -135,7 +137,8 @@ class StorePoller(Closeable):
 
 
 def _find_newest(poller: StatusPoller, endpoints: Iterable[str]) -> ShardConfiguration | None:
-    """Return the newest configuration that these replicas know."""
+    """Ask the replicas at `endpoints` for their shard configuration, and return the newest. Return
+    None if none of them answers with one."""
     replies = poller.ask(dict.fromkeys(endpoints, GetConfiguration(0, NEWEST)))
     found = [reply.configuration for reply in replies.values() if reply.configuration is not None]
     return max(found, key=lambda configuration: configuration.number, default=None)
