@@ -61,8 +61,9 @@ __all__ = [
     "Count", "CountDistinct", "Distinct", "Job", "JoinJob", "Loop", "Max", "Mean", "Min",
     "Pipeline", "Result", "Stream", "Sum", "Top", "find_words", "main", "run",
 ]  # fmt: skip
-"""The names that `import *` gives. `hook` and the keys of `_MODULES` are public too, but some of
-them are left out here, because they could replace names that a program already has."""
+"""The names that `import *` gives. `hook` and all keys of `_MODULES` are public, but some of these
+names are not listed here, because `import *` would then replace names that a program already has.
+"""
 
 _MODULES = {
     "Aggregate": ".aggregations",
@@ -97,8 +98,8 @@ def main(job: type[Job], argv: Sequence[object] | None = None) -> int:
     in the workers. `argv` replaces the program's arguments; paths and numbers in it are converted
     to text.
 
-    After Ctrl-C, it returns 130. When the script then finishes, its process ends by SIGINT, so that
-    a shell loop around it stops too.
+    After Ctrl-C, this function returns 130. When the script then finishes, its process ends by
+    SIGINT, so that a shell loop around it stops too.
     """
     import importlib
 

@@ -181,8 +181,9 @@ def _columns_of(rows: Iterable[Row]) -> list[list[Any]]:
 def _by_layout(partials: Iterable[Any]) -> tuple[list[Any], dict[Row, list[list[Any]]]]:
     """Separate the partial results of single values from those of tuples, dicts and arrays.
 
-    Returns a list of the former, and a dict that maps each layout of the latter to its columns. All
-    dicts share one layout, which has their names in the order of the input.
+    Returns two things: a list of the partial results of single values, and a dict that maps the
+    layout of each tuple, dict or array to its columns. All dict values share one layout, which
+    lists their keys in the order of the input.
     """
     if tuple not in map(type, partials := list(partials)):
         return partials, {}
@@ -487,7 +488,7 @@ class Min(_Extreme):
 def _order(partial: Any) -> bytes:
     """Return the bytes by which a partial result of `Top` is sorted.
 
-    A partial result is a plain number, or a tuple of these bytes and the value.
+    A partial result is either a plain number, or a tuple (bytes to sort by, value).
     """
     order: bytes = partial[0] if type(partial) is tuple else sort_key(partial)
     return order

@@ -20,8 +20,9 @@ from engine.mapreduce.columns import Column, columns_of, items_of
 from engine.mapreduce.job import Pair
 
 PLAIN_GROUP_ROWS = 256
-"""Average number of rows per key from which it pays to aggregate a single column of ints or floats
-here. The number is high because a worker's table also adds such values in compiled code."""
+"""Minimum average number of rows per key for which a batch is aggregated as a whole, if its values
+are a single column of ints or floats. The number is high because a worker's table can add such
+values quickly too, in compiled code."""
 
 Partials = list[list[Any]]
 """A list of partial results for each distinct key of a batch."""

@@ -116,8 +116,11 @@ def _run_steps(
     run_job: Callable[[Request], Summary] | None = None,
     step_folder: Callable[[str], StepFolder] | None = None,
 ) -> Summary:
-    """Run a job, or each step of a pipeline. Unless `run_job` and `step_folder` are given, the
-    output goes to a local directory."""
+    """Run a job, or each step of a pipeline.
+
+    `run_job` runs one job, and `step_folder` opens the folder for the outputs of a pipeline's
+    earlier steps. By default, both use a local directory.
+    """
     run_job = run_job or _run_job
     if request.app in BUILT_IN:
         return run_job(request)

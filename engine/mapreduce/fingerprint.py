@@ -72,7 +72,8 @@ def inputs_checksum(inputs: InputList) -> str:
 
 
 def check_same_request(request: Request, planned: JobPlanned, has_same_inputs: bool) -> None:
-    """Refuse to resume with another job, or with other options, partitions or inputs."""
+    """Raise RefusedError if a request to resume differs from the journaled job in its name,
+    options, number of partitions or inputs."""
     what = ""
     if planned.app != absolute_job_name(request.app):
         what = f"it ran {planned.app}"
@@ -147,9 +148,9 @@ def job_fingerprint(
 def check_fingerprint(app: str, job: Job, journaled: dict[str, str], now: dict[str, str]) -> None:
     """Raise RefusedError if the job has changed since it wrote the fingerprint `journaled`.
 
-    Only the entries in the journal are compared, and an earlier release wrote fewer. The release
-    itself may differ: file formats have versions of their own, and a built-in job is defined by its
-    options and its rule for words.
+    Only the entries that `journaled` has are compared, since earlier releases wrote fewer. The job
+    may be resumed by another release of engine: file formats have versions of their own, and a
+    built-in job is defined by its options and its rule for words.
     """
     from engine.mapreduce.loading.job_sources import is_built_in
 
@@ -251,8 +252,8 @@ def _has_documents(records: Sequence[Any], inputs: InputList) -> bool:
 def _seed_of(journaled: dict[str, str]) -> str:
     """Return the hash seed with which the job in a journal was run.
 
-    Journals of releases 0.2 to 0.4 may have the entry "hash" instead, and then had the fixed seed.
-    Release 0.1 fixed no seed, so its seed is "unknown".
+    Journals of releases 0.2 to 0.4 may have the entry "hash" instead of "seed"; their jobs ran with
+    the fixed seed. Release 0.1 fixed no seed, so for its journals the result is "unknown".
     """
     return journaled.get("seed", FIXED_SEED if "hash" in journaled else "unknown")
 

@@ -169,7 +169,9 @@ def digest_variables(request: Request, step: type[Job] | None = None) -> dict[st
 
 
 def _class_of_program(request: Request) -> type[Job] | None:
-    """Return the job's class if a program has started the job, and so may have set its values."""
+    """Return the job's class if the job was started from a user's program, which may have set
+    variables that the job uses. Return None for a built-in job, or for one named on a command line.
+    """
     if request.app in BUILT_IN:
         return None
     return request.job or (request.loaded if request.fork else None)

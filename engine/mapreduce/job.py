@@ -610,8 +610,9 @@ def may_own_csv_columns(job: Job) -> bool:
     """Return whether `csv_columns` may be the job's own data, because a helper or another attribute
     uses it.
 
-    In a job for release 0.2 it is then data, but in one for 0.3 it is also the setting. Only the
-    first row of an input file can tell the two cases apart.
+    If the job was written for release 0.2, the attribute is then only data. If it was written for
+    0.3, the attribute also names the columns of CSV inputs. Only the first row of an input file can
+    tell the two cases apart.
     """
     from engine.mapreduce.loading.own_attributes import has_alias, mentions
 

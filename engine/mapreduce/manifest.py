@@ -72,8 +72,8 @@ def input_entries(inputs: InputList) -> Iterable[dict[str, Any]]:
 
 
 def inputs_digest(entries: Iterable[dict[str, Any]] | str) -> str:
-    """Return the SHA-256 of the JSON list of inputs, as "sha256:…". A text is a digest already, and
-    is returned unchanged."""
+    """Return the SHA-256 of the JSON list of inputs, as "sha256:…". If `entries` is a string, it is
+    a digest already, and is returned unchanged."""
     if isinstance(entries, str):
         return entries
     import json

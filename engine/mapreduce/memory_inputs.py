@@ -34,8 +34,8 @@ FOLDER_PREFIX = ".engine-inputs-"
 def saved_inputs(
     request: Request, lists: Sequence[Sequence[Any]], can_resume: bool
 ) -> Iterator[list[list[str]]]:
-    """Context that saves each `Records` in `lists` as files, and yields the lists with the folders
-    of these files in their place.
+    """Context that saves each `Records` in `lists` as a folder of files. It yields a copy of
+    `lists` in which each `Records` is replaced by the path of its folder.
 
     At the end, the files are deleted unless the job can still be resumed.
     """

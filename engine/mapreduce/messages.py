@@ -46,7 +46,7 @@ class Counters(Record):
     decoding."""
     empty_tasks: int = 0
     """Number of splits that turned out to lie past the end of a compressed file or another stream.
-    The scheduler counts them as done with this run file."""
+    They count as done once the scheduler accepts this run file."""
 
 
 class InputNote(Record):
@@ -245,8 +245,8 @@ class JobConfig(Record):
     def label(self) -> str:
         """Return a text that identifies this job among the steps of a pipeline, for `engine bench`.
 
-        The process that samples keys for `total_order` gets a label of its own, since its `job` is
-        0.
+        The process that samples keys for `total_order` gets a label of its own, since the field
+        `job` is 0 in its configuration.
         """
         return f"{self.parts_path}:{self.job}"
 

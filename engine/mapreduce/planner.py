@@ -284,7 +284,8 @@ class _Planner:
     def _create_job(self) -> tuple[Job, tuple[tuple[str, str], ...]]:
         """Create the job and check it. Return it with the options that its workers will get.
 
-        A job that release 0.1 has begun keeps that release's hidden inputs and rule for words.
+        If release 0.1 has begun the job, it keeps that release's rule for words, and also reads the
+        hidden files that 0.1 took as inputs.
         """
         request, selection = self._request, self._selection._replace(input_count=len(self._inputs))
         options = request.options + selection.options_for_workers()
@@ -366,7 +367,8 @@ class _Planner:
     def _splits_of_old_journal(
         self, documents: DocumentReader, names: DisplayNames
     ) -> Sequence[tuple[Any, ...]] | None:
-        """Return the splits that a journal of release 0.1 or 0.2 lists; None to start over."""
+        """Return the splits that a journal of release 0.1 or 0.2 lists. Return None if they cannot
+        be used, so that the job must start over."""
         from engine.mapreduce.inputs import released_journals
 
         planned = self._records[0]
@@ -385,7 +387,8 @@ class _Planner:
         return make_plan(request, output, False, self._workers, handover, kept=kept, reader=reader)
 
     def _first_record(self, draft: Plan, names: DisplayNames) -> JobPlanned:
-        """Return the first journal record of a new job. For `total_order`, sample the keys."""
+        """Return the first journal record of a new job. If the job has `total_order` and no key
+        ranges yet, this samples its keys, since the record holds the ranges."""
         fingerprint = self._fingerprint
         if names.has_names:
             fingerprint["given"] = json_text(names.roots())
@@ -473,9 +476,9 @@ def _create_checked_job(
 def _display_names(job: Job, inputs: InputList, extra: dict[str, str], began: bool) -> DisplayNames:
     """Return the names under which the inputs appear in outputs and messages.
 
-    They follow the command that first started the job, since the command that resumes it may name
-    the same inputs from another directory. If the job `began` earlier and its journal has no such
-    names, base names are used.
+    The names come from the command that first started the job, since the command that resumes it
+    may name the same inputs from another directory. If the job `began` earlier and its journal has
+    no such names, base names are used.
     """
     by = text_option(job, "by")
     if "given" in extra:

@@ -18,11 +18,12 @@ if TYPE_CHECKING:
 PROBE_VARIABLE = "ENGINE_BENCH_PROBE"
 """Environment variable with which `engine bench` attaches a probe; see `task_probes`."""
 MEMORY_BYTES = 512 << 20
-"""Memory for the table and sort buffers of a worker: enough for five million distinct words."""
+"""Default memory for the table and the sort buffers of a worker. It is enough for five million
+distinct words."""
 MEMORY_BYTES_MIN = 1 << 20
 INTERPRETER_BYTES = 28 << 20
 MEMORY_SHARE = 0.6
-"""Default share of the available memory for all workers together."""
+"""Fraction of the available memory that all workers together may use by default."""
 ATTEMPT_OUTCOMES = ("committed", "failed", "lost", "stale", "superseded", "copies")
 """Keys of `Summary.attempts`."""
 WARNINGS_MAX = 10
@@ -79,14 +80,14 @@ class Request(Record):
     progress: bool = False
     """Draw a progress bar on stderr."""
     encoding: str = ""
-    """Encoding of inputs without a byte-order mark; "": UTF-8."""
+    """Encoding of inputs without a byte-order mark. With "", it is UTF-8."""
     job: type[Job] | None = None
     """The job's class, if the caller is a program that has it. `app` is then only used as its
     name."""
     loaded: type[Job] | None = None
     """The job's class, once engine has imported it by the name `app`."""
     output_format: str = ""
-    """Format of the output files; "": that of the job."""
+    """Format of the output files. With "", the job's own `output_format` applies."""
     compress: str = ""
     spark_settings: tuple[tuple[str, str], ...] = ()
     """Configuration of the Spark session."""
@@ -136,7 +137,7 @@ class Summary(Record):
     words: int
     distinct: int
     workers: int
-    """Worker processes that the job has started with, and those that joined it."""
+    """Number of workers: those that the job has started with, plus those that have joined it."""
     attempts: dict[str, int]
     rss_max_bytes: int
     output: str
@@ -145,7 +146,7 @@ class Summary(Record):
     deaths: int
     notes: dict[str, Any]
     warnings: tuple[str, ...] = ()
-    """Warnings about inputs that the user may not have intended."""
+    """Warnings for the user, for example about inputs that may have been included by mistake."""
     counters: Mapping[str, int] = {}  # noqa: RUF012
     """Sums of `Job.increment`, by name."""
 

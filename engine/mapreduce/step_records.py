@@ -88,8 +88,9 @@ class StepRecords:
             )
 
     def begin(self, number: int, step: int, inputs: str, *, is_finished: bool) -> bool:
-        """Return whether the existing files of the pipeline's job `number` can be reused. If not,
-        delete them and write a new record.
+        """Prepare to run the pipeline's job `number`, and return whether its existing files can be
+        reused. If they cannot, delete them, and record the code, options and inputs with which the
+        job will run now.
 
         `step` is the index of the job's class, and `inputs` is the digest of its inputs.
         """
@@ -150,7 +151,9 @@ class StepRecords:
 
 
 def inputs_digest(inputs: InputList) -> str:
-    """Return a digest of the paths and versions of inputs."""
+    """Return a digest that changes if a path among the inputs does, or a file's size, time of
+    change or inode. For a file from an HTTP server, only the path and the size count, and for a
+    pipe only the path."""
     digest = sha256(ascii(inputs.queries).encode())
     for entry in inputs:
         # The versions that HTTP servers report differ for equal contents.

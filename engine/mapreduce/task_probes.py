@@ -140,7 +140,8 @@ _profiler_of = cache(JobProfiler)
 
 
 def _own_classes(job: Job) -> Iterator[type[Job]]:
-    """Yield the classes of a job, without engine's base classes and those of its kernels."""
+    """Yield the job's class and its base classes, except for engine's own base classes such as
+    `Job`. For a compiled job, all classes of engine are left out."""
     for cls in type(job).__mro__:
         is_kernel = job.native and cls.__module__.startswith("engine.")
         if issubclass(cls, Job) and cls.__module__ not in _BASE_MODULES and not is_kernel:

@@ -82,9 +82,10 @@ def _candidates(
     `floor` is the k-th largest value so far. Most lines are below it and need only one comparison,
     which is three times as fast as passing all of them to the heap.
 
-    A line without a count is taken for the beginning of a key that contains a line break. That is
-    an error if fewer lines with a count remain than `pairs`, the total in the manifest. For a word
-    count, that total is the sum of the counts, which is at least the number of pairs.
+    A line without a count is taken for the beginning of a key that contains a line break. If there
+    is such a line, and the number of lines with a count is below `pairs`, the total in the
+    manifest, this raises JobFailed. For a word count, that total is the sum of the counts, which is
+    at least the number of pairs.
     """
     from heapq import heappush, heappushpop
 

@@ -119,7 +119,8 @@ def _worker_modules(request: Request) -> tuple[str, ...]:
 
 
 def _create_token(output: OutputDirectory, request: Request) -> str | None:
-    """Return the path of the token or key file for TCP; None for ipc, which needs none."""
+    """Return the path of the file with which workers authenticate over TCP: the request's key file,
+    or else a new token file. Return None if the coordinator does not listen on TCP."""
     if request.listen is None or not request.listen.startswith("tcp://"):
         return None
     if request.keys:

@@ -20,15 +20,15 @@ CLASS_MAX = 16
 """Largest character class, such as `[a-f]`, that is expanded into its single characters."""
 
 STRINGS_MAX = 100
-"""Limit for the number of strings that result from combining consecutive alternatives, as
-`[ab][cd]` gives four."""
+"""Limit for the number of strings into which consecutive alternatives of a pattern are expanded.
+For example, `[ab][cd]` is expanded into four."""
 
 WINDOW_MAX = 32
 """Limit for the number of consecutive elements of a pattern that are joined into one literal."""
 
 LITERAL_COST = 1e-7
-"""Estimated cost of searching for one more literal. Its unit is false matches per character of
-text, so that the two costs can be added."""
+"""Estimated cost of searching for one more literal string. It is expressed as false matches per
+character of text, so that it can be added to the cost of real false matches."""
 
 _RARE_VARIANTS = frozenset(
     "\u017f\u212a\u212b\u2126\u0345\u1fbe\u03d0\u03d1\u03d5\u03d6\u03f0\u03f1\u03f4\u03f5"
@@ -154,8 +154,8 @@ def _cost(run: _Run) -> tuple[bool, float]:
 
 
 def _spell(*runs: _Run) -> Iterable[str]:
-    """Yield every string that can be formed by picking one alternative at each position of a
-    run."""
+    """Yield every string that each of `runs` can match. A run is a sequence of positions in a
+    pattern, and a string takes one of the alternatives at each position."""
     for run in runs:
         yield from map("".join, product(*(choice.strings for choice in run)))
 
@@ -228,8 +228,9 @@ class _Analysis:
         raise ValueError(operator)
 
     def _characters(self, codes: list[int], ignore_case: bool) -> _Shape:
-        """Return the `_Shape` that matches one character with one of these code points. Without
-        code points, it matches any text."""
+        """Return the `_Shape` of a pattern that matches one character with one of these code
+        points. If `codes` is empty, or has U+FFFD or a surrogate, return the shape that matches any
+        text."""
         # U+FFFD also stands for malformed bytes, and surrogates have no UTF-8.
         if not codes or any(code == 0xFFFD or 0xD800 <= code <= 0xDFFF for code in codes):
             return _any_text()
@@ -261,7 +262,8 @@ def _case_variants(character: str) -> str:
     """Return all characters that match this one if case is ignored. ASCII letters are given in
     lower case only.
 
-    With `re.ASCII` fewer characters match, so that flag needs no attention.
+    The flag `re.ASCII` is ignored. With it, fewer characters would match, and it does no harm if
+    the filter passes too many lines.
     """
     if character.isascii():
         return _ASCII_VARIANTS.get(character.lower(), character.lower())

@@ -54,11 +54,11 @@ class Index(WordJob):
             yield word, name
 
     def combine(self, key: str, values: Iterable[str]) -> Iterator[Pair]:
-        """Yield each document once."""
+        """Yield (word, document) once for each distinct document that contains the word."""
         for document in sorted(set(values)):
             yield key, document
 
     def reduce(self, key: str, values: Iterable[str]) -> Iterator[Pair]:
-        """Yield the number of documents and their names."""
+        """Yield the word with the number and the names of the documents that contain it."""
         documents = sorted(set(values))
         yield key, f"{len(documents)} {','.join(documents)}"

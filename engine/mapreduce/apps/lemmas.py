@@ -21,7 +21,7 @@ _ARROWS = ("->", "=>")
 """Separators between a lemma and its forms in the lists of the program AntConc, as in `go -> goes
 went`."""
 _SEPARATORS = (*_ARROWS, "\t", ": ", ";", ",")
-"""Separators of the cells of a line, besides spaces."""
+"""Texts that may separate the columns in a line of a list of lemmas. Spaces can do so too."""
 _SAMPLED_LINES, _HEADER_LINES = 100, 5
 _LEMMA_TITLES = {"lemma", "lemmas", "headword"}
 _FORM_TITLES = {"form", "forms", "token", "word", "wordform", "word form", "ortho"}
@@ -184,8 +184,8 @@ def _column_pairs(
 
 
 def _check_order(pairs: list[Pair]) -> None:
-    """Raise ValueError if the first column of the list evidently has no lemmas, but numbers or word
-    forms."""
+    """Raise ValueError if the first column of a list of lemmas evidently holds numbers or word
+    forms instead of the lemmas."""
     if 2 * sum(lemma.isdigit() for _, lemma in pairs) > len(pairs):
         raise ValueError(f"its first column has numbers instead of lemmas; {_NAME_THE_COLUMNS}")
     forms, lemmas = {form for form, _ in pairs}, {lemma for _, lemma in pairs}

@@ -50,15 +50,15 @@ class Sort(Job):
             vars(self)["keys"] = "bytes"
 
     def map(self, document: str, record: str | bytes) -> Iterator[Pair]:
-        """Yield the record as a key, with 1."""
+        """Yield the record as a key, with the count 1 as its value."""
         yield record, 1
 
     def combine(self, key: str | bytes, values: Iterable[int]) -> Iterator[Pair]:
-        """Add up the copies of a record."""
+        """Yield a record once, with the total number of its occurrences."""
         yield key, sum(values)
 
     def reduce(self, key: str | bytes, values: Iterable[int]) -> Iterator[Pair]:
-        """Yield each copy of a record."""
+        """Yield (record, None) once for each time that the record occurred in the input."""
         yield from repeat((key, None), sum(values))
 
     def line(self, key: Any, value: None) -> str:

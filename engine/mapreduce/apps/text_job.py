@@ -38,8 +38,8 @@ BOUNDARY_RULES = ("unicode", "prose")
 """Values of the option `words` that split text at Unicode's word boundaries (UAX #29). A job with
 one of them uses a `WordFinder`."""
 STOP_WORDS_COUNTER = "stop words"
-"""Name of the counter for stop words that were left out. Only a count of n-grams for `engine count`
-keeps it, since collocations need the total of all words."""
+"""Name of the counter for stop words that were left out. It is only incremented when `engine count`
+counts n-grams, since collocation scores need the total of all words."""
 NGRAM_MAX = 8
 YES, NO = ("yes", "true", "on", "1"), ("no", "false", "off", "0")
 """Accepted texts of a boolean option, in any case."""
@@ -126,8 +126,9 @@ def has_own_methods(cls: type[Job]) -> bool:
 
 
 def _setting(job: Job, name: str) -> Any:
-    """Return the raw value of a built-in option. If a subclass has its own option of that name,
-    that one is ignored, and only a keyword of the class statement counts."""
+    """Return the value of a built-in option, not yet converted to its type. If a subclass uses an
+    option of the same name for its own purpose, the value comes only from a keyword of the class
+    statement, or else is the default."""
     if not isinstance(job, TextJob):
         return _DEFAULTS[name]
     is_own = _is_own_option(type(job), name)
@@ -181,8 +182,9 @@ def _reads(cls: type[Job], name: str) -> bool:
 def doubtful_options(job: Job) -> list[str]:
     """Return the names of the options whose meaning in a subclass of a built-in job is ambiguous.
 
-    These are built-in options since release 0.3, which the subclass both declares and reads. A job
-    for 0.3 may mean the built-in option, and a job for 0.2 an option of its own.
+    An option is ambiguous if release 0.3 made it a built-in option, and the subclass both declares
+    and reads it. A job written for 0.3 may mean the built-in option, but one written for 0.2 means
+    an option of its own.
     """
     cls = type(job)
     if not issubclass(cls, TextJob) or _has_own_map_or_reduce(cls) or not has_own_methods(cls):

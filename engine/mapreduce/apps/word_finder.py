@@ -70,7 +70,7 @@ def elisions_of(language: str) -> tuple[str, ...]:
 
 
 def _language_name(language: str) -> str:
-    """Return a code without its region: fr for fr-CA."""
+    """Return a language code in lower case and without its region: "fr" for "fr-CA"."""
     return re.split("[-_]", language.lower())[0]
 
 
@@ -113,7 +113,8 @@ def _check_language(language: str, is_used: bool) -> None:
 
 
 def _stem_of(job: Job) -> str:
-    """Return the algorithm of `--stem`, or "". Raises UsageError."""
+    """Return the name of the stemming algorithm that `--stem` selects, or "". Raises UsageError if
+    `--stem` or `--lemmas` is empty, or if both are given."""
     stem, lemmas = text_option(job, "stem"), text_option(job, "lemmas")
     if "" in (stem, lemmas):
         flag = "--stem" if stem == "" else "--lemmas"
@@ -206,8 +207,8 @@ class WordFinder:
     def replaced_context(self, context: bytes) -> bytes:
         """Replace the words in `context` by their stems or lemmas, if the job has any.
 
-        `context` is the tokenized end of the previous block, which the reader passes on as it was
-        written.
+        `context` holds the last words of the previous block of input. They are tokenized, but still
+        have the form in which they occur in the text.
         """
         if self.forms is None or not context:
             return context
@@ -255,9 +256,11 @@ class WordFinder:
 
     @cached_property
     def _spaces(self) -> dict[int, str]:
-        """Return the translation table for the control characters and spaces inside a match.
+        """Return the `str.translate` table that turns the control characters and spaces inside a
+        match of `--word-pattern` into spaces.
 
-        They become no-break spaces in n-grams, where an ordinary space separates the words.
+        If the job counts n-grams, they become no-break spaces, since an ordinary space separates
+        the words of an n-gram.
         """
         return dict.fromkeys(range(33), "\N{NO-BREAK SPACE}" if self.has_ngrams else " ")
 
@@ -286,7 +289,8 @@ class WordFinder:
 
     def _gap(self, text: str) -> str:
         """Return the marker for the text between two matches of `--word-pattern`: "" for spaces,
-        `_BREAK` for the end of a sentence that ends n-grams, and otherwise `_VISIBLE`."""
+        `_BREAK` if a sentence ends there and n-grams may not span sentences, and otherwise
+        `_VISIBLE`."""
         if not text.strip(" \t\f\v"):
             return ""
         ends = self.rule.per_sentence and ord(_BREAK) in self._gap_tokenizer.tokens(text.encode())

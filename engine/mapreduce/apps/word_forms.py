@@ -11,11 +11,12 @@ from engine.static_typing import Any
 STOP_WORD = "\N{SOFT HYPHEN}"
 """Placeholder that replaces every stop word when words are stemmed or lemmatized.
 
-Dropping the stop word's stem instead would also drop other words with that stem. No rule finds a
-soft hyphen as a word.
+Dropping the stop word's stem instead would also drop other words with that stem. The placeholder is
+a soft hyphen, which no word rule accepts as a word.
 """
 _CACHE_SHARE = 4
-"""The cache of stems and lemmas may use a worker's memory divided by this."""
+"""Divisor that limits the cache of stems and lemmas: with 4, the cache may use a quarter of a
+worker's memory."""
 
 
 class WordForms:
@@ -68,7 +69,8 @@ class WordForms:
 
 
 def stemmer_name(algorithm: str) -> str:
-    """Return the name and the version of an algorithm, on which its stems depend."""
+    """Return the name of a stemming algorithm, followed by the version of the stemming library.
+    Another version may give other stems."""
     _load_stemmer(algorithm)
     return f"{algorithm} {_library().version()}"
 

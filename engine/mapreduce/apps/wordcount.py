@@ -52,7 +52,8 @@ def words(text: str, rule: str = "marks") -> list[str]:
 
 
 def _make_finders() -> None:
-    """Compile the patterns: one for ASCII, which is five times faster, and one for each rule.
+    """Compile the regular expressions that find words: one for each word rule, and one for pure
+    ASCII text, which is five times faster.
 
     For characters below U+10000, `re` looks in a bitmap, and if that has no match it goes through a
     list of 200 higher ranges. To avoid that list, a separate branch of the pattern handles the
@@ -93,7 +94,8 @@ class WordJob(TextJob):
     _engine_lemmas: bytes | None = None
 
     def _engine_set_rule(self, *, fold_case: bool, is_needed: bool) -> None:
-        """Check the options, and make a `WordRule` if the caller or an option needs one."""
+        """Check the job's options for words, and store them as a `WordRule` if `is_needed` is true
+        or if an option requires a `WordFinder`."""
         shortest, longest = ngram_sizes(self)
         is_needed |= any(text_option(self, name) not in (None, False) for name in RULE_OPTIONS)
         if not is_needed and shortest == longest and self.settings["words"] not in BOUNDARY_RULES:
@@ -206,7 +208,7 @@ class WordCount(WordJob):
             vars(self)["_engine_group_field"] = by
 
     def map(self, document: str, record: str) -> Iterator[Pair]:
-        """Yield each word or n-gram of a text, with 1."""
+        """Yield each word or n-gram of a text as a key, with the count 1 as its value."""
         self._engine_check_text(record)
         if self._engine_rule is not None:
             yield from ((word, 1) for word in self._engine_find(self._engine_rule, record))
@@ -236,14 +238,16 @@ class WordCount(WordJob):
             yield key, count
 
     def native_pairs(self, path: str) -> Iterator[Pair]:
-        """Yield the words and counts in an output file of the kernel."""
+        """Yield (word, count) for each line of an output file that the compiled word count has
+        written."""
         with open(path, "rb") as file:
             for line in file:
                 word, _, count = line.rpartition(b" ")
                 yield word.decode(), int(count)
 
     def folded(self, text: Any) -> Any:
-        """Return the text with its letters folded if `fold_case` is "yes", else unchanged."""
+        """Return the text after Unicode case folding if the option `fold_case` is "yes", and
+        otherwise unchanged."""
         if self.settings["fold_case"] == "no":
             return text
         if not self._folds:

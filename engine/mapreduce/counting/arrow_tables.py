@@ -12,7 +12,7 @@ from engine.kernels.frequencies import Batch, Texts
 
 
 def arrow_table(columns: Sequence[str], batches: Iterable[Batch]) -> Any:
-    """Return all rows as a `pyarrow.Table`."""
+    """Join batches of rows of a word table into one `pyarrow.Table`."""
     schema = _schema(columns, pa.string())
     return pa.Table.from_batches([_record_batch(batch, schema) for batch in batches], schema)
 

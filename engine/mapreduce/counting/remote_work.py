@@ -103,7 +103,7 @@ class RemoteResult(_RemotePath):
     """The finished table of `engine count`, if `--out` is a URL."""
 
     def has_bytes_of(self, local: str) -> bool:
-        """Return whether the table is equal to a local file."""
+        """Return whether the file at this URL has the same bytes as the local file `local`."""
 
         def compare() -> bool:
             if self._system.size(self._path) != os.path.getsize(local):

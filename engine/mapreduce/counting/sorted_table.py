@@ -148,8 +148,8 @@ class SortedTable:
         """Write the single words of all output files, with their counts, to the file `place`, and
         return their number.
 
-        This also computes the totals. A word below `min_count` or `min_documents` is left out,
-        since all its pairs are below them too.
+        This also computes the totals. A word that does not reach `min_count` or `min_documents` is
+        left out, since no pair with that word can reach them either.
         """
         source = self._source
         tasks = [

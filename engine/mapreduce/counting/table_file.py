@@ -29,8 +29,8 @@ _SENT_BYTES = 8 << 20
 
 
 class EagerFile(FileIO):
-    """A new file that asks the kernel to start writing its data to disk at once, so that the final
-    sync is short."""
+    """A new file that asks the operating system to start writing its data to disk at once, so that
+    the final sync is short."""
 
     def __init__(self, path: str) -> None:
         super().__init__(path, "wb")

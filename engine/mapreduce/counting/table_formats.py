@@ -34,8 +34,8 @@ class TableFormat(Record):
 class PieceWriter:
     """Formats and compresses ranges of a table's rows.
 
-    The attribute `formula` is the first text written that a spreadsheet would take for a formula,
-    or "".
+    If a spreadsheet would take one of the written cells for a formula, the attribute `formula`
+    holds the first such cell. Otherwise it is "".
     """
 
     def __init__(self, table_format: TableFormat) -> None:

@@ -65,5 +65,6 @@ class Runs:
 
 
 def _last_block_before(run: Run, key: bytes) -> int:
-    """Return the last block that begins before a key, or else the first block."""
+    """Return the index of the last block of a sorted run whose first key is below `key`, or 0 if
+    there is no such block."""
     return max(0, bisect_left(run.keys, key) - 1)

@@ -67,7 +67,7 @@ class TaskFiles:
 
 
 def open_stored(place: str) -> BinaryIO:
-    """Open the file of a task for reading."""
+    """Open for reading the file that a task has stored at the path or URL `place`."""
     if not is_url(place):
         return open(place, "rb")
     with TaskFiles(place) as files:  # the open copy outlasts its folder
@@ -75,7 +75,7 @@ def open_stored(place: str) -> BinaryIO:
 
 
 def remove_stored(place: str) -> None:
-    """Remove the file of a task."""
+    """Delete the file that a task has stored at the path or URL `place`."""
     if is_url(place):
         _remote(place).remove()
     else:

@@ -42,7 +42,8 @@ if TYPE_CHECKING:
 
 
 def run_task(task: Task, memory: int, report: Report) -> Any:
-    """Run a task and return its result. Raises OSError, and what `report` raises."""
+    """Run one of the tasks that build a word table, and return its result. Raises OSError, and any
+    exception of the progress callback `report`."""
     arguments = dict(task)
     step = _STEPS[arguments.pop("step")]
     with TaskFiles(arguments.pop("folder")) as files:

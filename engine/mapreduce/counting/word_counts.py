@@ -99,7 +99,8 @@ class WordCounts:
             self.columns = ("group" if self.by.lower() in COLUMNS else self.by, *COLUMNS)
 
     def session(self) -> AbstractContextManager[None]:
-        """Return a context in which the jobs and the tables share one session of Spark."""
+        """Return a context in which the word counts and the tasks that sort and write their table
+        share one Spark session. If the count does not run on Spark, the context does nothing."""
         if not self.requests[0].is_on_spark:
             return _NoSession()
         from engine.mapreduce.spark.session import shared_session
@@ -107,7 +108,8 @@ class WordCounts:
         return shared_session()
 
     def run(self, folder: WorkFolder) -> None:
-        """Run or resume the jobs. Raises an EngineError, also if a corpus has no words."""
+        """Run or resume the word count of each corpus. Raises an EngineError if a count fails, or
+        if a corpus has no words."""
         self._folder = folder
         self._keep_rule_of_killed_count()
         reducers = self.requests[0].reducers or self._default_reducers()
@@ -126,10 +128,12 @@ class WordCounts:
             self.requests = [one._replace(options=tuple(options.items())) for one in self.requests]
 
     def _default_reducers(self) -> int:
-        """Return the number of reducers: one for each core, or for each worker if there are more.
-        Each output file is later sorted by one thread.
+        """Return the default number of reducers: `SPARK_REDUCERS` on Spark, and otherwise one for
+        each core, or for each worker if there are more workers than cores. Each reducer's output
+        file is later sorted by one thread.
 
-        A number other than that of the cores is saved, because a resumed count needs the same one.
+        If the number differs from the number of cores, it is saved in the work folder, because a
+        resumed count needs the same number.
         """
         if self.requests[0].is_on_spark:
             return SPARK_REDUCERS
@@ -266,7 +270,7 @@ class WordCounts:
         return f"lower {' and '.join(too_high) or ' or '.join(alone)}"
 
     def warnings(self) -> list[str]:
-        """Return the warnings of the jobs."""
+        """Return the warnings from the word counts of all corpora."""
         return list(dict.fromkeys(text for one in self.summaries for text in one.warnings))
 
     def _parts(self, index: int) -> tuple[str, ...]:
@@ -275,7 +279,7 @@ class WordCounts:
 
 
 def corpus_name(request: Request) -> str:
-    """Return the inputs of a request in a few words."""
+    """Return a short name for the inputs of a request, such as "a.txt and 2 more"."""
     first, *rest = request.inputs
     name = "standard input" if first == "-" else public_name(first)
     return f"{name} and {len(rest):,} more" if rest else name
@@ -336,8 +340,8 @@ def _saved_summary(request: Request, path: str) -> Summary | None:
     """Return the saved summary of a finished job, or None if the job must run again, as after a
     crash before the summary was saved.
 
-    Raises RefusedError if `--encoding` or a file has changed since then, which the manifest would
-    not show.
+    Raises RefusedError if `--encoding`, an input file or a word list has changed since the summary
+    was saved. The job's manifest would not reveal such a change.
     """
     import json
 

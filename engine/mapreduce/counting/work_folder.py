@@ -284,7 +284,7 @@ class WorkFolder:
 
     @property
     def reducers_path(self) -> str:
-        """Return the path of the file with the number of reducers."""
+        """Return the path of the file in which the number of reducers is saved for a resume."""
         return self._inside("reducers")
 
     def begin_prose(self) -> bool:
@@ -346,7 +346,7 @@ class WorkFolder:
 
 
 def existing_file(path: str) -> RefusedError:
-    """Return the error for a result that would replace a file."""
+    """Return the error to raise if a file exists already at the path of the count's result."""
     return RefusedError(
         f"{public_name(path)} exists: name another file, or replace it with --force."
     )

@@ -41,12 +41,14 @@ from engine.storage.journal import Journal
 from engine.wire.endpoint import ASSIGNED_NODE_FIRST, Listener
 
 PROGRESS_PAGES = 1024
-"""Maximum number of workers at one time; the page of a dead worker is reused."""
+"""Number of progress pages in shared memory. Each worker needs one, so this limits the number of
+workers at one time. The page of a dead worker is reused."""
 WAIT_MS_MAX = 200
 """Longest time for which the coordinator blocks, in milliseconds. It limits the delay after a lost
 wake-up, and keeps the progress bar moving."""
 STOP_LINGER_MS = 1000
-"""Time limit for sending the last messages to joined workers."""
+"""Time limit for sending the last messages of a job to workers that were started separately and
+have joined it."""
 
 
 class CoordinatorEnvironment(JobEnvironment):
@@ -240,7 +242,7 @@ class CoordinatorEnvironment(JobEnvironment):
     # --- publishing ---
 
     def publish(self, job: Job, work: messages.Publish) -> None:
-        """Carry out a `Publish` job in a thread of its own."""
+        """Carry out the scheduler's request to publish the output, in a background thread."""
         if self.supervisor is not None:  # workers stop soon
             self.peak_memory = self.supervisor.peak_memory()
         self._publish_thread = threading.Thread(

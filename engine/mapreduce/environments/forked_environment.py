@@ -121,7 +121,7 @@ class ForkedEnvironment(JobEnvironment):
         return self._bytes_of_exited + alive
 
     def send(self, sends: Iterable[Send]) -> None:
-        """Send messages to children; a message to a dead one is lost."""
+        """Send messages to the child processes. A message to a child that has died is lost."""
         for link, message in sends:
             if process := self._children.get(link.node):
                 process.channel.send(to_packet(message))
@@ -151,7 +151,7 @@ class ForkedEnvironment(JobEnvironment):
         self._events.append(Received(process.link, messages.Join(process.fork.pid)))
 
     def kill(self, node: int) -> None:
-        """Send SIGKILL; the exit follows as an event."""
+        """Send SIGKILL to this worker. A later `poll` reports its exit as an event."""
         if process := self._children.get(node):
             process.fork.kill()
 

@@ -47,7 +47,8 @@ SAMPLES_PER_LEASE, LEASE_SAMPLE_NS_MAX = 50, 200_000_000
 period, and the longest interval between reads."""
 REMOVE_TRIES = 100
 SYNC_INTERVAL_NS = 500_000_000
-"""Minimum interval between syncs of journal records for which no task waits."""
+"""Minimum interval between two syncs of the journal. It does not apply to records that must be on
+disk before further tasks can start."""
 _OUTPUT_RECORDS = (messages.OutputAccepted, messages.KeysSkipped, messages.JobCounted)
 
 
@@ -74,7 +75,8 @@ class JobEnvironment(Environment):
         return monotonic_ns()
 
     def write(self, writes: Sequence[Write]) -> int:
-        """Append to the journal now; it is synced later."""
+        """Append records to the journal without syncing it, and return the sequence number (ticket)
+        by which their sync is reported later."""
         try:
             self.journal.append([write.record for write in writes])
         except OSError as error:

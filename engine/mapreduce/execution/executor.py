@@ -185,7 +185,8 @@ class Executor:
         return Decoded(task.attempt, path)
 
     def should_commit(self) -> bool:
-        """Return whether the work since the last commit is worth the cost of a commit."""
+        """Return whether the worker should write its table to a run file (commit) now, because it
+        has mapped for long enough since the last commit to justify the cost."""
         if not self._attempts:
             return False
         keys = self.keys + self._keys_written
@@ -252,7 +253,8 @@ class Executor:
     # --- reduce ---
 
     def reduce(self, task: Reduce) -> Reduced:
-        """Merge a partition of all runs into a new file. Raises AttemptFailed for damaged runs."""
+        """Merge one partition of all run files, and reduce it to a new output file. Raises
+        AttemptFailed, for example if a run file is damaged."""
         self.set_up()
         self._update_progress(task.attempt, progress.REDUCING, task.partition)
         name = f"part-{task.partition}-{task.attempt}-{os.getpid()}"
@@ -332,7 +334,8 @@ class Executor:
         raise NotImplementedError
 
     def _free_table_memory(self) -> None:
-        """Free memory for the merge."""
+        """Before a reduce task, free memory that the in-memory table holds, so that the merge can
+        use it."""
 
     def _merge_partition(self, segments: list[SegmentRange], out: int, task: Reduce) -> MergedPart:
         """Write the merged partition to `out`."""
@@ -412,8 +415,8 @@ class Executor:
 def _reading_phase(task: Map) -> int:
     """Return the phase to show on the progress page while a task's input is read.
 
-    For a URL it is `MAPPING`, in which a heartbeat keeps the lease alive, since a download has a
-    timeout of its own.
+    It is `READING` for local files, and `MAPPING` for a URL. In `MAPPING`, a heartbeat keeps the
+    worker from counting as hung. That is safe because a download has a timeout of its own.
     """
     is_remote = is_url(task.location) or any(is_url(file[2]) for file in task.files if file[2])
     return progress.MAPPING if is_remote else progress.READING

@@ -80,7 +80,7 @@ def field_documents(
 
     Returns three things for the records that have the field: their texts in one buffer, each
     followed by a blank line; the offset at which each ends; and the value of the field of `--by` in
-    each, with "" where it is missing. The third is None if no field is grouped by.
+    each, with "" where it is missing. The third is None unless `--by` names a field.
 
     Raises AttemptFailed for an unreadable record that cannot be skipped.
     """

@@ -24,8 +24,9 @@ NOTES_MAX = 100
 """Number of documents that one report of a worker names for each kind of note. Further ones are
 only counted."""
 NAME_CHARACTERS_MAX = 2 << 20
-"""Limit for the total length of the names of unreadable or doubtful documents that a report has
-beyond the first `NOTES_MAX`. A report must fit into one message."""
+"""Limit for the characters that one report of a worker spends on naming unreadable or doubtful
+documents. The first `NOTES_MAX` documents of each kind do not count. The limit is needed because a
+report must fit into one message."""
 
 
 class InputReport:
@@ -60,7 +61,7 @@ class InputReport:
         return self.skipped < self._skip_bad
 
     def skip(self, block: Block, index: int, record: Any, reason: str) -> None:
-        """Count a record that is left out."""
+        """Record that a bad record was skipped, so that the worker's next report counts it."""
         self.skipped += 1
         if len(self.samples) < SAMPLES_MAX:
             reader = self._documents.reader(block.document.format)
@@ -71,7 +72,8 @@ class InputReport:
             self.samples.append(f"{sentence} ({_record_text(record)})")
 
     def unreadable(self, block: Block, index: int, record: Any, reason: str) -> None:
-        """Skip a record that cannot be parsed, or raise AttemptFailed."""
+        """Handle a record that cannot be parsed: skip it if `--skip-bad` allows that, and otherwise
+        raise AttemptFailed."""
         if not self.can_skip:
             subject = self.describe(block, index, record)
             advice = "otherwise correct" if "--csv-" in reason else "correct"
@@ -122,11 +124,11 @@ class InputReport:
         notes[note.path] = add_notes(notes.get(note.path), note)
 
     def _further_note(self, note: InputNote, count: int) -> InputNote:
-        """Return what to store for a note when `count` notes of its kind, at least `NOTES_MAX`, are
-        stored already.
+        """Return the note to store in place of `note` once the report already has `NOTES_MAX` or
+        more notes of that kind. `count` is their number.
 
-        That is the note itself if it names an unreadable or doubtful document and there is room.
-        Otherwise it is a note that only counts.
+        A note that names an unreadable or doubtful document is kept if the report has room for it.
+        Any other is replaced by a note that counts the document without naming it.
         """
         if note.kind in NAMING_KINDS:
             self._name_characters += len(note.path) + len(note.detail)
@@ -175,7 +177,7 @@ class InputReport:
             self.note(note)
 
     def note_malformed(self, block: Block) -> None:
-        """Add the note for a block that has malformed text."""
+        """Add a note that the document of this block has malformed text, such as invalid UTF-8."""
         from engine.mapreduce.inputs.decoding.malformed_text import describe_malformed
 
         note = describe_malformed(block, self._documents.reading.encoding)

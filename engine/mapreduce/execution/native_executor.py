@@ -163,6 +163,6 @@ class NativeExecutor(CountExecutor):
 
 
 def word_too_long(path: str, offset: int) -> AttemptFailed:
-    """Return the error for a word above the limit of the kernels."""
+    """Return the error for a word longer than 64 MiB, the limit of the compiled word count."""
     text = f"{path}: the word at byte {offset} is longer than 64 MiB; is this a text file?"
     return AttemptFailed("word", text)

@@ -79,9 +79,10 @@ class OrderedOutput(TaskOutput):
         return writer.lines, writer.lines, writer.size, writer.digest
 
     def _pieces(self, partition: Partition, form: OutputFormat) -> Generator[Any, None, None]:
-        """Yield the stored values of a partition, each as (number of rows, their bytes).
+        """Yield the output of a partition in pieces, each as (number of rows, their bytes).
 
-        Encoded pairs are formatted as rows first. The values of an Arrow table pass unchanged.
+        If map tasks have stored encoded pairs instead of finished rows, these are formatted first.
+        Pieces of an Arrow table, which have a third item, are yielded unchanged.
         """
         self.skipped_keys = []
         if self._has_pairs:

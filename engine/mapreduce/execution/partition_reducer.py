@@ -38,7 +38,8 @@ class PartitionReducer:
         self._saved_counters: dict[str, int] = {}
 
     def write(self, out: int, form: OutputFormat) -> MergedPart:
-        """Write the rows of all groups to a file. Raises AttemptFailed, DamagedBlock, OSError."""
+        """Call `reduce` for each key of the partition, and write the resulting rows to the file
+        descriptor `out`. Raises AttemptFailed, DamagedBlock or OSError."""
         writer = self._writer = RowWriter(out)
         if form.name != "text" and self._job.output_columns:
             from engine.mapreduce.outputs.output_notes import load_layout
@@ -82,7 +83,8 @@ class PartitionReducer:
         self._sorter.check()
 
     def _on_bad_key(self, key: Any, failed: MethodFailed) -> None:
-        """Skip a key, or fail the attempt if the limit is reached."""
+        """Handle a key for which the job's code has failed: skip it if `--skip-bad` allows that,
+        and otherwise raise AttemptFailed."""
         error = failed.__cause__
         assert error is not None
         if len(self.skipped_keys) < self._skip_bad:

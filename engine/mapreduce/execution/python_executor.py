@@ -243,8 +243,8 @@ class PythonExecutor(Executor):
                 self._make_room()
 
     def _saving_counters(self, function: MapFunction) -> MapFunction:
-        """Return a map function that saves the counters first, so that a skipped record adds
-        nothing to them."""
+        """Wrap a map function so that it saves the job's counters before each record. If the record
+        is skipped, the counters can then be restored."""
         counters = job_counters(self.job)
 
         def save_and_map(document: str, record: Any) -> Iterable[Pair]:

@@ -22,8 +22,8 @@ from engine.storage.external_merge import MultiPassMerge, open_temp_file
 from engine.storage.sorted_runs import SegmentRange
 
 MEMORY_DIVISOR = 4
-"""The sort of one key's values may use a worker's memory divided by this. The rest is for merging
-the run files."""
+"""Divisor that limits the memory for sorting the values of one key: with 4, the sort may use a
+quarter of a worker's memory. The rest is for merging the run files."""
 
 
 class ValueSorter:

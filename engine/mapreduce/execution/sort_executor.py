@@ -17,8 +17,9 @@ from engine.storage.files import OpenFile, write_all
 from engine.storage.sorted_runs import GROUPS, RunWriter, SegmentRange
 
 RESERVED_BYTES = 48 << 20
-"""Bytes of a worker's memory that the sort leaves to the interpreter and to buffers, but at most
-half of it. A smaller table costs little: the merge only gets a few more inputs."""
+"""Bytes of a worker's memory that the sort leaves to the interpreter and to buffers, but never more
+than half of that memory. This makes the sort's table smaller, which costs little: the merge only
+gets a few more inputs."""
 
 
 class SortExecutor(Executor):
@@ -43,8 +44,9 @@ class SortExecutor(Executor):
         return self._table.records
 
     def should_commit(self) -> bool:
-        """Return whether to commit now. Besides the usual rule, commit if another split would not
-        fit into the table, since it would have to be written then anyway."""
+        """Return whether to write the table to a run file (commit) now. That is so if
+        `Executor.should_commit` says so, or if the table is full: it has been spilled already, or
+        has no room for another split."""
         full = self._keys_written or (self.keys and self._table.room < self._split_bytes)
         return bool(full) or super().should_commit()
 

@@ -62,7 +62,7 @@ class StreamExecutor(PythonExecutor):
         self._combiner = combine_command(job)
         self.counted_commands = {"map", "combine", "reduce"}
         """The commands whose `reporter:counter:` lines are added to the job's counters. `engine mr
-        chaos` removes "combine"."""
+        chaos` removes "combine" from this set."""
 
     def _map_records(
         self, task: Map, block: Block, records: list[Any], start: int, end: int

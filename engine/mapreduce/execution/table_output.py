@@ -154,9 +154,10 @@ def _typed(data: Any) -> Any:
 
 
 def _table_of_columns(given: Mapping[Any, Any]) -> Any:
-    """Build an Arrow table from a dict of columns, in which constants are repeated for each row.
+    """Build an Arrow table from a dict that maps names to columns or constants. A constant is
+    repeated in each row.
 
-    Returns None unless the names are texts, and the other columns convert to Arrow arrays of one
+    Returns None unless all names are texts, and all columns convert to Arrow arrays of the same
     length.
     """
     arrays = {name: _typed(data) for name, data in given.items() if not _is_constant(data)}

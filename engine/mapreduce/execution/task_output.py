@@ -45,7 +45,8 @@ class TaskOutput:
         self.aggregation: Any = job.reduce if isinstance(job.reduce, Aggregation) else None
         """The built-in aggregation that the job has as its `reduce`, such as `Sum()`, or None."""
         self.ranges: tuple[bytes, ...] | None = None
-        """The first key of each partition but the first; None if keys are not divided by range."""
+        """The key at which each partition begins, starting with the second partition. It is None if
+        keys are not assigned to partitions by range."""
         self.skipped_keys: list[str] = []
         """Descriptions of the keys or pairs that the last `write_partition` has skipped."""
 
@@ -58,7 +59,8 @@ class TaskOutput:
         return yielded
 
     def flush(self, split: int) -> None:
-        """Move the rows that the loop has buffered for the split with this number to the table."""
+        """Move the output rows that are still buffered for the split with this number into the
+        worker's in-memory table."""
 
     def write_partition(self, partition: Partition, out: int, form: OutputFormat) -> MergedPart:
         """Write the rows of one output file to the file descriptor `out`."""

@@ -150,7 +150,9 @@ class IndexExecutor(_TextExecutor):
 
 
 def make_text_executor(config: JobConfig, job: TextJob, page: memoryview) -> PythonExecutor:
-    """Return the executor of a `TextJob` that is not native."""
+    """Return the executor for `grep`, `index` or another `TextJob` that does not run wholly in
+    compiled code. It is one that uses a compiled kernel for `map` if the job allows that, and
+    otherwise the plain `PythonExecutor`."""
     from engine.mapreduce.apps.grep_filter import line_filter
 
     def has_methods_of(cls: type[Job], *names: str) -> bool:

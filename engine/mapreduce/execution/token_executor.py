@@ -64,8 +64,8 @@ GROUP_BYTES_MAX = 4096
 """Limit for the length of a value of the `--by` field, since that value is stored with each word of
 its group."""
 _WAITING_BYTES = 200
-"""Estimated memory overhead of each document that is collected for its group, apart from its
-text."""
+"""With `--by`: estimated memory overhead of each document that waits in memory to be counted with
+its group, apart from its text."""
 _END = DOCUMENT_END + PADDING
 
 

@@ -53,8 +53,9 @@ PLACE_BYTES = 64 << 10
 """Bytes that are read at each sampled position of a file."""
 STREAM_BLOCK_BYTES = 32 << 10
 STREAM_BLOCKS_MIN = 32
-"""Number of blocks of `STREAM_BLOCK_BYTES` that may always be kept as the sample of a stream, such
-as a compressed file. The whole stream is decoded to pick evenly spaced ones."""
+"""Lower bound for the limit on how many blocks of `STREAM_BLOCK_BYTES` are kept as the sample of a
+stream, such as a compressed file. The whole stream is decoded in order to pick evenly spaced
+blocks."""
 KEYS_PER_PLACE = 2000
 """Maximum number of keys in the sample from one position. If `map` yields more, every Nth is kept,
 with the weight N."""
@@ -73,8 +74,8 @@ class Places(Record):
     entry: InputFile
     display_name: str
     numbers: list[int]
-    """Indexes of the sampled ranges, if the file is divided into `ranges` ranges of `step`
-    bytes."""
+    """Which parts of the file are sampled. The file is divided into `ranges` parts of `step` bytes
+    each, and these are indexes into them."""
     ranges: int
     step: int
 

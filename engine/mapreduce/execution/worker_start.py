@@ -34,8 +34,8 @@ HEARTBEAT_PHASES = sum(
 """Bit mask of the phases in which a thread updates the heartbeat, because the worker may otherwise
 show no progress for long.
 
-Reading is not among them. It updates the progress page itself, so silence there means that the disk
-hangs.
+Reading is not among these phases. A worker that reads updates its progress page anyway, so an
+unchanged page then means that the disk hangs.
 """
 
 

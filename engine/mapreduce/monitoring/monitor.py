@@ -114,7 +114,8 @@ class Monitor:
         self._add_rate(self._now())
 
     def observe(self, events: Sequence[Event], ready: Ready) -> None:
-        """Record one iteration of the scheduler: its inputs and its outputs."""
+        """Update the status after one iteration of the scheduler, from the `events` that the
+        scheduler has received and the actions (`ready`) that it has decided on."""
         now = self._now()
         exits: dict[int, str] = {}
         for event in events:
@@ -190,8 +191,8 @@ class Monitor:
         self._timeline.start(number, span)
 
     def _update_workers(self, now: float, exits: dict[int, str]) -> set[int]:
-        """Update which workers are alive from the scheduler's pool. Record and return those that
-        have died or stopped responding in this iteration."""
+        """Ask the scheduler's pool which workers are alive, and update the status. Return the
+        numbers of the workers that have died or stopped responding in this iteration."""
         assert self._meter is not None
         states, died = self._meter.scheduler.pool.workers, set()
         for node, worker in self._workers.items():
@@ -288,7 +289,8 @@ class Monitor:
     # --- status ---
 
     def _update_step(self) -> None:
-        """Read the figures of the current scheduler."""
+        """Update the status with the progress and the counters of the job or pipeline step that is
+        running."""
         meter = self._meter
         if meter is None:
             return

@@ -77,7 +77,7 @@ class FractionBar(_Line):
 
 
 def line_parts(estimate: Estimate, status: JobProgress, step: tuple[int, int]) -> list[str]:
-    """Return the parts of the line, the most important first.
+    """Return the texts that make up the progress line, the most important first.
 
     For example `step 1/2 map 62 %`, `12 s left`, `811 MB/s`, `1 death`, ….
     """

@@ -68,7 +68,8 @@ class ProgressMeter:
     # --- observing ---
 
     def observe(self, now: float, events: Sequence[Event], ready: Ready) -> None:
-        """Take note of one iteration of the scheduler: its inputs and its outputs."""
+        """Update the measurements after one iteration of the scheduler, from the `events` that the
+        scheduler has received and the actions (`ready`) that it has decided on."""
         for record, report in accepted_reports(events, ready):
             if isinstance(record, messages.RunAccepted):
                 assert isinstance(report, messages.Committed), report
@@ -100,8 +101,9 @@ class ProgressMeter:
             self._map_ended_at = now
 
     def _add_run(self, tasks: tuple[int, ...], sizes: Sequence[int]) -> None:
-        """Add the partition sizes of a run file to `partition_bytes`. If some of its splits were
-        counted before, and have been mapped again, only the share of the others is added."""
+        """Add the partition sizes of a run file to `partition_bytes`. If the file has splits that
+        were counted before and have been mapped again, the sizes are scaled down to the share of
+        its new splits."""
         new = [task for task in tasks if not self._counted[task]]
         for task in new:
             self._counted[task] = 1
@@ -144,7 +146,8 @@ class ProgressMeter:
         return Estimate(phase, (total - sum(weights.values())) / total, left, done, rate)
 
     def _weight(self, partition: int) -> int:
-        """Return the amount of work in a partition; an empty one takes some time too."""
+        """Return the amount of work to reduce a partition: its size in bytes plus 1, since an empty
+        partition takes some time too."""
         return self.partition_bytes[partition] + 1
 
     def _bytes_mapped(self) -> int:

@@ -53,7 +53,7 @@ class Timeline:
         self._merge_at = 2 * SPANS_MAX
 
     def start(self, number: int, span: Span) -> None:
-        """Add an attempt that was sent at `span.start`."""
+        """Record that the attempt `number` was sent to a worker at the time `span.start`."""
         self.open[number] = span
         self._queues.setdefault(span.node, []).append(number)
 

@@ -34,7 +34,8 @@ class WorkerUsage:
         """For each worker: the time and its CPU seconds at an earlier sample, from which its
         current CPU load is computed."""
         self._pids = Counter[int]()
-        """Number of workers of this step that have reported each pid."""
+        """For each pid, how many workers of the current job or pipeline step have reported it. A
+        pid that several have reported is not sampled, since they must be on different hosts."""
         self._own_seconds = 0.0
         """CPU seconds that this process had used when the step began. They are subtracted if this
         process is itself the worker."""

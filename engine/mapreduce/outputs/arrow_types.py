@@ -83,7 +83,9 @@ def follows_from_values(kind: Any) -> bool:
 
 
 def common_schema(schemas: Iterable[Any]) -> Any:
-    """Return a schema with all columns, in the order of their appearance. Raises JobFailed."""
+    """Return an Arrow schema that has all columns of these schemas, in the order of their first
+    appearance. A column whose types differ gets a common type, such as float64 for ints and floats.
+    Raises JobFailed if there are too many columns."""
     return pa.schema(reduce(_common_fields, schemas))
 
 

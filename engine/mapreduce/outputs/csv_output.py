@@ -26,7 +26,7 @@ from engine.mapreduce.outputs.spreadsheet_cells import protect_text, restore_tex
 
 Columns = tuple[str, ...]
 _Batch = tuple[Iterable[Row], bytes]
-"""Some rows, and their lines."""
+"""Some rows of the output, and the same rows as lines of CSV."""
 
 _is_formula = re.compile(r"\s*(?![-+]\d*\.?\d+(?:[eE][-+]?\d+)?\s*\Z)[-=+@]\s*\S", re.ASCII).match
 _CLASSES = bytes.maketrans(b"\n+@", b",-=")
@@ -166,7 +166,8 @@ class SpreadsheetTable(CsvTable):
 
 
 def _find_formula(rows: Iterable[Row], data: bytes) -> str | None:
-    """Return the column of a cell that looks like a formula. `data` is the CSV of the rows."""
+    """Return the name of the column of the first cell that a spreadsheet would take for a formula,
+    or None if there is no such cell. `data` is the same rows as CSV."""
     classes = b"," + data.translate(_CLASSES)
     if not any(re.search(pattern, classes) for pattern in _SUSPECTS):
         return None

@@ -18,8 +18,7 @@
 Only the coordinator renames files. Publishing can be repeated: if a coordinator dies halfway, the
 next one finds each output file (*part*) either in `.job/parts` or already in place. The journal's
 directory entry is synced before the first rename, because after a crash the journal shows that
-outputs without a manifest belong to this job. Publishing waits for the disk three times: for the
-files, for their names, and for the manifest's name.
+outputs without a manifest belong to this job.
 
 Publishing waits for the disk three times: for the files, for their names, and for the manifest's
 name.
@@ -105,9 +104,9 @@ class OutputDirectory:
         """Lock the directory, and return its state: "fresh" for a new job, "resume" if a killed job
         is to be continued, or "complete" if the job to resume has finished.
 
-        Raises RefusedError, without changes, if the directory has foreign files. It does so too if
-        it has an earlier job or its output, unless `force` (replace it) or `resume` (finish it) is
-        set.
+        Raises RefusedError, and changes nothing, if the directory has files that engine has not
+        written. The same happens if the directory has an earlier job or that job's output, and
+        neither `force` (replace that job) nor `resume` (finish it) is set.
         """
         if os.path.lexists(self.path) and not os.path.isdir(self.path):
             raise RefusedError(f"{self.path} exists and is not a directory; name another --out.")
@@ -168,7 +167,8 @@ class OutputDirectory:
             pass
 
     def _try_lock(self) -> DirectoryLock | None:
-        """Return the lock; None if the last owner has just deleted the file that we locked."""
+        """Lock the job's directory, and return the lock. Return None if the previous owner has just
+        deleted the directory or its lock file; the caller then tries again."""
         try:
             lock = DirectoryLock(self.job_path)
         except FileNotFoundError:
@@ -243,7 +243,7 @@ class OutputDirectory:
             os.unlink(self.journal_path)
 
     def _remove_old_scratch(self) -> None:
-        """Delete the scratch directory of a killed job, whose journal has its path."""
+        """Delete the scratch directory of a killed job. That job's journal gives its path."""
         try:
             records = self.read_journal()
         except (EngineError, OSError):
@@ -398,7 +398,8 @@ class OutputDirectory:
             return set()
 
     def _remove_manifest(self) -> None:
-        """Delete the old manifest: from now on, the outputs are incomplete."""
+        """Delete the manifest of the earlier output. Until a new one is written, the output counts
+        as incomplete."""
         for path in manifest_paths(self.path):
             if _read_manifest_file(path) is not None:
                 os.unlink(path)
@@ -412,7 +413,8 @@ class OutputDirectory:
 
 
 def make_temporary_output(scratch: str | None) -> str:
-    """Create a directory for an output that is not kept, in `scratch` if that exists."""
+    """Create a temporary directory for a job's output, and return its path. It is inside `scratch`
+    if that directory exists, and otherwise in the system's temporary directory."""
     from tempfile import mkdtemp
 
     parent = scratch if scratch and os.path.isdir(scratch) else None
@@ -420,7 +422,8 @@ def make_temporary_output(scratch: str | None) -> str:
 
 
 def _readable_parent(path: str) -> list[str]:
-    """Return the directory that contains `path`, unless this user may not open it for a sync."""
+    """Return a list with the parent directory of `path`. The list is empty if this user may not
+    read that directory, and so cannot sync it."""
     parent = os.path.dirname(path)
     return [parent] if os.access(parent, os.R_OK) else []
 

@@ -53,8 +53,8 @@ class TableLayout(Record):
     columns: tuple[Any, ...]
     has_rows: bool
     is_final: bool = True
-    """False if the file must be rewritten even if its columns stay, because it is a Parquet file
-    with its raw rows still appended."""
+    """False if the file must be rewritten even if its columns stay. That is so for a Parquet file
+    that is still followed by a temporary copy of its original rows; see `parquet_output`."""
 
     def fits(self, columns: tuple[Any, ...]) -> bool:
         """Return whether the file can be published unchanged if the job's files are to have these
@@ -81,7 +81,8 @@ class OutputFormat(Record):
 
     @property
     def row_type(self) -> type[str] | type[bytes]:
-        """Return the type of the rows of `row_function`."""
+        """Return the type of the lines that `row_function` makes: `str` for text, and otherwise
+        `bytes`."""
         return str if self.name == "text" else bytes
 
     @property
@@ -106,7 +107,7 @@ class OutputFormat(Record):
             self._column_row_function(job)  # checks `output_columns`
 
     def row_function(self, job: Job) -> RowFunction:
-        """Return the function that makes the row of a pair, without its line end.
+        """Return the function that formats a (key, value) pair as one line, without its line end.
 
         It raises TypeError or ValueError for a pair that does not fit the format.
         """
@@ -167,8 +168,8 @@ class OutputFormat(Record):
     def without_surplus(self, layouts: Sequence[TableLayout]) -> list[int]:
         """Return the indexes of the files to publish if empty ones are unwanted.
 
-        CSV and JSON files without rows mislead other programs, and are left out. Parquet files all
-        stay, and so does the first file if all are empty.
+        CSV and JSON files without rows mislead other programs, and are left out. If all of them are
+        empty, the first is kept. Parquet files are never left out.
         """
         kept = [at for at, one in enumerate(layouts) if one.has_rows or self.name == "parquet"]
         return kept or [0]

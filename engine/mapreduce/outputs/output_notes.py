@@ -68,7 +68,8 @@ _SHOWN = "_engine_layout"
 
 def notes_of(job: Job | type[Job]) -> dict[str, int]:
     """Return the dict in which notes about a job's output are recorded, as `notes[name] = 1`. It is
-    the job's counters, or for a class a dict that is thrown away."""
+    the dict of the job's counters. If `job` is a class and not an instance, it is a new dict, so
+    the notes are discarded."""
     return {} if isinstance(job, type) else job_counters(job)
 
 

@@ -245,7 +245,7 @@ def read_batches(path: str) -> Iterator[list[Row]]:
 
 
 def json_row_function(job: JobOrClass) -> Callable[[Any, Any], bytes]:
-    """Return the function that makes the line of a pair in JSON lines."""
+    """Return the function that formats a (key, value) pair as one line of JSON."""
     build_row = row_builder(job)
     if job.output_columns:
         return lambda key, value: json_bytes(build_row(key, value))
@@ -320,7 +320,9 @@ def exact_seconds(nanoseconds: int) -> float | Decimal:
 
 
 def to_builtin(value: Any) -> Any:
-    """Return a single value as None, bool, int, float, str, bytes, Decimal or a date or time."""
+    """Convert a single value, such as a NumPy number or a UUID, to a built-in type: None, bool,
+    int, float, str, bytes, Decimal, or a date, time or timedelta. Raises TypeError if there is no
+    such conversion."""
     value = python_scalar(value)
     if type(value) in _SCALAR_TYPES or isinstance(value, date | time | timedelta | Decimal):
         return value

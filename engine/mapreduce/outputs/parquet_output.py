@@ -98,8 +98,9 @@ def row_function(job: JobOrClass) -> Callable[[Any, Any], bytes]:
 def write_table(job: Job, path: str, target: BinaryIO, compression: str) -> None:
     """Convert the reduce task's intermediate file at `path` to Parquet, and write that to `target`.
 
-    If the values cannot be read back exactly, the intermediate file is appended too, in case
-    `rewrite` has to change their types.
+    If Parquet would not give the original values back exactly, a copy of the intermediate file is
+    written after the Parquet data. `rewrite` needs these values if it has to change the column
+    types.
     """
     declared = declared_kinds(job)
     profiles = defaultdict(Profile, {name: Profile() for name in declared_columns(job)})
@@ -136,7 +137,7 @@ def table_of(rows: list[Row]) -> Any:
 
 
 def write_tables(tables: Iterable[Any], target: BinaryIO, schema: Any, compression: str) -> None:
-    """Write Arrow tables of one schema."""
+    """Write Arrow tables that all have this `schema` to `target`, as one Parquet file."""
     groups = chain.from_iterable(map(_with_one_dictionary, _row_groups(tables, _CHUNK_BYTES)))
     first = next(groups, None)
     with _writer(target, schema.with_metadata(_OF_TABLES), compression, _encodings(first)) as file:
@@ -191,15 +192,22 @@ def has_schema(columns: Columns) -> bool:
 
 
 def read_layout(path: str) -> tuple[Columns, bool, bool]:
-    """Return the columns of a Parquet output file, whether it has rows, and whether it is final,
-    that is, has no intermediate rows appended."""
+    """Return three things about a Parquet output file: its columns, whether it has rows, and
+    whether it is final.
+
+    A file is not final if `write_table` has put a temporary copy of the original rows after the
+    Parquet data, for use if the column types have to change.
+    """
     file = _File(path)
     return *file.layout(), not file.rows_bytes
 
 
 def rewrite(path: str, copy: str, columns: Columns, compression: str) -> None:
-    """Write a copy of the Parquet file at `path` that has these `columns`, and no intermediate rows
-    appended."""
+    """Write a copy of the Parquet output file at `path` that has these `columns`.
+
+    The copy is pure Parquet: it lacks the temporary copy of the original rows that `write_table`
+    may have put after the Parquet data.
+    """
     file, columns = _File(path), _restored(columns)
     with open(copy, "wb") as target:
         if file.layout()[0] == columns:
@@ -230,8 +238,8 @@ def read_rows(source: BinaryIO) -> Iterator[Row]:
 
 
 class _File:
-    """Reader of an unpublished Parquet output file, which may have its rows appended once more in
-    their intermediate form."""
+    """Reader of a Parquet output file that is not published yet. The Parquet data may be followed
+    by a temporary copy of the original rows, which this class can read too."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -279,8 +287,8 @@ class _File:
                 yield [row for _, row in decode_pairs(lines)]
 
     def copy_table(self, target: BinaryIO) -> None:
-        """Copy only the Parquet data to `target`, without the intermediate rows that may be
-        appended to it."""
+        """Copy the file's Parquet data to `target`, without the temporary copy of the original rows
+        that may follow it."""
         with open(self._path, "rb") as file:
             while data := file.read(min(BATCH_BYTES, self._table_bytes - file.tell())):
                 target.write(data)

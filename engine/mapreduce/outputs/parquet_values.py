@@ -22,7 +22,8 @@ ON_CUT: ContextVar[Callable[[Any], None] | None] = ContextVar("on_cut", default=
 """Optional callback that is called with the type of each array whose nanoseconds are lost in the
 conversion to Python.
 
-While it is set, timestamps and durations keep their nanoseconds if pandas is installed.
+While a callback is set and pandas is installed, timestamps and durations keep their nanoseconds, so
+the callback is not called for them.
 """
 
 

@@ -73,8 +73,9 @@ class WorkerState:
         self.last_attempt = 0
         """Number of the last attempt that was sent to this worker."""
         self.teardown_after = 0
-        """The value that `last_attempt` had when the worker was last sent `TearDown`. If the two
-        differ, the worker has had tasks since then, and needs another one."""
+        """The value that `last_attempt` had when the worker was last sent `TearDown`. If
+        `last_attempt` has changed, the worker has had tasks since then, and must be sent `TearDown`
+        again."""
         self.owes_teardown = False
         """True from the time that the worker is sent `TearDown` until it has answered."""
         self.commit_requested = False
@@ -119,8 +120,9 @@ class WorkerState:
         """Store new contents of the worker's progress page, and restart its lease and its record
         timer if they show progress.
 
-        A change in only the update counter of an idle worker does not count. If such a worker was
-        sent a task, the message must have been lost, and its lease should expire.
+        It is not progress if the page shows an idle worker and only its update counter has changed.
+        If such a worker was sent a task, that message must have been lost, and its lease should
+        expire.
         """
         rest = slice(progress.UPDATES + 1, None)
         if position[progress.PHASE] != progress.IDLE or position[rest] != self.position[rest]:
@@ -200,7 +202,8 @@ class AttemptTable:
         return list(self._live.get((kind, item), ()))
 
     def current_attempt(self, worker: WorkerState) -> Attempt | None:
-        """Return the attempt on the worker's progress page, or else its first unreported one."""
+        """Return the attempt that a worker is running: the one on its progress page, or else the
+        first that it has not finished or committed. Return None if it has no attempts."""
         number = worker.position[progress.ATTEMPT]
         owned = worker.in_flight + worker.uncommitted
         if number not in owned:
@@ -225,7 +228,8 @@ class AttemptTable:
         return self._end(worker, number, "committed").item
 
     def _reported_with(self, attempt: Attempt) -> list[Attempt]:
-        """Return the attempts that lose if this one loses, including itself.
+        """Return the attempts whose results are rejected if the result of `attempt` is, including
+        `attempt` itself.
 
         For a map attempt, these are all map attempts of its worker that can still win, since one
         run file holds them and is rejected as a whole.

@@ -26,20 +26,21 @@ from engine.mapreduce.scheduling.worker_pool import WorkerPool
 from engine.sansio import Nanos, earliest
 
 IN_FLIGHT_MAX = 2
-"""Number of splits that a worker is sent before it has reported any, so that the next one is there
-when one is done. With a higher number, more work would be lost when a worker dies, and the last
-workers would finish later."""
+"""Maximum number of unfinished splits that a worker has at one time. With two, its next split is
+already there when it finishes one. With a higher number, more work would be lost when a worker
+dies, and the last workers would finish later."""
 TAIL_SPLITS = 2
 """Marks the end of the map phase: with this many free splits per worker or fewer, each worker gets
 only one at a time. So no split waits at a busy worker while another worker is idle."""
 WAITS_PER_LEASE = 10
-"""A worker that is waiting for chunks of a stream is asked to commit after its lease divided by
-this. So the lease does not expire while it waits with uncommitted splits."""
+"""Divisor that limits how long a worker waits for chunks of a stream while it has uncommitted
+splits. With 10, it is asked to commit after a tenth of its lease, so that the lease does not
+expire."""
 SLACK_GROWTH = 0.05
 """Rate at which `Dispatcher.slack`, the time for which reports may stay unread, recovers.
 
-The slack is halved whenever a worker has run out of splits. It grows back by this fraction of its
-limit in the time in which every worker reads one split.
+The slack is halved whenever a worker has run out of splits. Each time that all workers have read
+one more split, it grows back by this fraction of its maximum.
 """
 COPIES_MAX = 3
 """Maximum number of backup copies of one task at a time. A further copy starts only if all earlier
@@ -71,7 +72,8 @@ class Dispatcher:
         self._slack_share = 1.0
 
     def dispatch(self, now: Nanos, can_reduce: bool) -> None:
-        """Assign free tasks, request commits, and start copies."""
+        """Assign free tasks to workers, ask workers without a task to commit their map output, and
+        start backup copies of the tasks of stragglers."""
         self._now = now
         usable = self._pool.usable()
         self.router.begin_step(usable)
@@ -170,7 +172,8 @@ class Dispatcher:
     # --- free tasks ------------------------------------------------------------------------------
 
     def _assign_free_tasks(self, usable: list[WorkerState], can_reduce: bool) -> None:
-        """Assign tasks first to the workers with the fewest in flight, and last to stragglers."""
+        """Assign free tasks to workers, beginning with those that have the fewest unfinished tasks.
+        Among workers with equally many, stragglers come last."""
         free_splits, free_partitions = self._attempts.free_splits, self._attempts.free_partitions
         if not free_splits.size and not (free_partitions and can_reduce):
             return

@@ -75,8 +75,9 @@ class _Kills:
     def __init__(self) -> None:
         self.times: list[Nanos] = []
         self.pause_ends_at: Nanos | None = None
-        """End of the pause that tests whether kills go on without this record. It is None if there
-        was no pause, or if a worker was killed during it, which clears the record."""
+        """End of the pause in which no task starts, to test whether workers are killed even without
+        this record. It is None if there was no pause, or if a worker was killed during the pause,
+        which shows that the record is not to blame."""
 
     def duration(self) -> Nanos:
         """Return the time from the first kill to the last. Unusually long gaps, in which the task
@@ -175,7 +176,7 @@ class FailureTracker:
         return f"{method} {reason} for {subject}; correct the method, or raise the timeout"
 
     def on_death(self, task: TrackedTask, how: str) -> str:
-        """Handle a death that no record is known to have caused."""
+        """Handle the death of a worker if no record is known to have caused it."""
         if not self.record_death(task.kind, task.item):
             return ""
         return (
@@ -243,12 +244,14 @@ class FailureTracker:
         return self._skipped_records.get((kind, item), ())
 
     def record_death(self, kind: str, item: int) -> bool:
-        """Count a death during this task; return whether the limit is exceeded."""
+        """Count the death of a worker during this task. Return whether the task has now had more
+        than `DEATHS_MAX`."""
         self._deaths[kind, item] += 1
         return self._deaths[kind, item] > DEATHS_MAX
 
     def record_bad_file(self, kind: str, item: int) -> bool:
-        """Count a missing or damaged file of this task; return whether the limit is exceeded."""
+        """Count a missing or damaged file of this task. Return whether the task has now had more
+        than `BAD_FILES_MAX`."""
         self._bad_files[kind, item] += 1
         return self._bad_files[kind, item] > BAD_FILES_MAX
 
@@ -282,7 +285,8 @@ class FailureTracker:
         self._exits.pop((kind, item), None)
 
     def skip_record(self, kind: str, item: int, record: int) -> bool:
-        """Skip a bad record from now on; return False if the limit is reached."""
+        """Mark a bad record to be skipped from now on, and return True. Return False instead if
+        `--skip-bad` allows no further record."""
         if record in self.skipped_records(kind, item):
             return True  # a copy of the task has met the same record
         if self.skipped_count >= self._skip_bad:
@@ -293,8 +297,9 @@ class FailureTracker:
         return True
 
     def reset_keys(self) -> None:
-        """Forget the crashes and skips of all reduce tasks. They identify keys by their position in
-        a partition, which may change when a lost run file is written again."""
+        """Forget which keys have crashed workers or are to be skipped, in all reduce tasks. A key
+        is identified by its position in its partition, and that may change when a lost run file is
+        written again."""
         for counts in (self._crashes, self._exits, self._kills, self._skipped_records):
             for task in [task for task in counts if task[0] == REDUCE]:
                 del counts[task]

@@ -68,7 +68,8 @@ class JobState:
         return len(self.outputs) == self.partitions
 
     def apply(self, record: object) -> None:
-        """Apply one record; ignores records that are not about files."""
+        """Update the job's state with one journal record. Records of other types, such as
+        `JobPlanned`, are ignored."""
         if isinstance(record, RunAccepted):
             self._accept_run(record)
         elif isinstance(record, RunDropped):
@@ -149,7 +150,8 @@ class JobState:
         return self.counters().skipped + sum(record.keys for record in self.accepted_skipped_keys())
 
     def totals(self) -> tuple[tuple[str, Any], ...]:
-        """Return the counters of the whole job, which do not depend on retries."""
+        """Return the totals of the whole job, such as its bytes, records and keys, as (name, value)
+        pairs. Retried tasks count only once."""
         read = self.counters()
         notes = tuple(name for name in self._sums() if name.startswith(NOTE_PREFIX))
         return (

@@ -34,7 +34,8 @@ class Outbox:
         self._sends.append(Send(worker.link, message))
 
     def start(self, work: Work) -> int:
-        """Request an I/O job; return its number."""
+        """Queue an I/O request for the environment, such as `Spawn` or `Publish`. Return the number
+        under which its completion will be reported."""
         self._last_job += 1
         self._jobs.append(Job(self._last_job, work))
         return self._last_job

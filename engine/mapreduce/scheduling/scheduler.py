@@ -95,7 +95,8 @@ class OutputComparison:
             self._differing.add(partition)
 
     def warnings(self) -> tuple[str, ...]:
-        """Return one sentence if any outputs have differed."""
+        """Return a warning that the job is not deterministic if two outputs of one partition have
+        differed, and otherwise an empty tuple."""
         if not self._differing:
             return ()
         others = len(self._differing) - 1
@@ -327,8 +328,8 @@ class Scheduler:
     def _reject_report(
         self, worker: WorkerState | None, numbers: tuple[int, ...], kind: str, path: str
     ) -> None:
-        """Reject a worker's report and delete its file, unless the file was accepted through an
-        earlier copy of the same report.
+        """Reject a worker's report of a run file or an output file, and delete that file. The file
+        is kept if it was accepted through an earlier copy of the same report.
 
         The attempts in the report count as lost, since the worker's table is empty after a commit.
         """
@@ -404,7 +405,8 @@ class Scheduler:
         return has_ended and self.outcome is None
 
     def _advance_phase(self) -> None:
-        """Delete dropped runs, and start publishing or end the job when it is time."""
+        """Delete the run files that were dropped as missing or damaged. Start publishing once all
+        partitions are reduced, and end the job once the output is published."""
         while self._dropped_runs and self._is_synced(self._dropped_runs[0][0]):
             self._outbox.delete_file(self._dropped_runs.pop(0)[1])
         job_state = self.job_state
@@ -423,7 +425,9 @@ class Scheduler:
             self._publish_job = self._outbox.start(messages.Publish(parts, totals))
 
     def _on_published(self, missing: tuple[int, ...], error: str) -> None:
-        """Handle the end of publishing: success, missing parts, or an error."""
+        """Handle the end of publishing. After an `error`, the job fails. The partitions in
+        `missing`, whose output files are unusable, are reduced again. Otherwise the success is
+        journaled."""
         if error:
             self._fail(error)
         elif not missing:

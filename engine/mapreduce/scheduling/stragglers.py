@@ -35,14 +35,14 @@ STARVED_FACTOR = 3
 """A worker counts as starved if its share of a core is this many times smaller than that of the
 other workers. Uneven placement of equal processes on cores makes a difference of at most two."""
 WORKERS_PER_INTERVAL = 20
-"""For each this many workers, the time between probes grows by one `probe_interval`. So probing
-takes about 3 % of one core at most."""
+"""Number of workers for which the time between probes grows by one `probe_interval`: with 20, a job
+of 40 workers is probed every three intervals. So probing takes about 3 % of one core at most."""
 PROBES_PER_SPLIT, STRETCH_MAX = 4, 5
-"""The number of probes to aim for in the time of one split, and the largest factor by which the
-interval between probes is stretched for that.
+"""If splits take long, the workers are probed less often: about `PROBES_PER_SPLIT` times per split,
+but at most `STRETCH_MAX` times less often than usual.
 
-More probes would gain little, since a backup copy takes as long as a split anyway. The window for
-starved workers then has fewer probes, so that it covers the same time.
+More probes would gain little, since a backup copy takes as long as a split anyway. A worker's CPU
+share is then averaged over fewer probes, so that the average covers the same time.
 """
 
 _STOPPED_STATES, _READY_STATE = ("T", "t"), "R"
@@ -93,7 +93,8 @@ class StragglerDetector:
     def observe(
         self, now: Nanos, workers: Sequence[WorkerState], wanted: bool, split_time: Nanos
     ) -> None:
-        """Start a probe if one is due, and classify the workers by the probes so far."""
+        """Mark the workers that are stragglers, and request a new probe of their process states if
+        one is due. If detection is not `wanted`, clear all marks and stop probing instead."""
         if not wanted and self.probe_at is None:
             return
         if not wanted:
@@ -135,7 +136,8 @@ class StragglerDetector:
         return history.last.state != _READY_STATE
 
     def on_probed(self, now: Nanos, job: int, found: Iterable[Activity]) -> None:
-        """Handle the end of a `Probe` job; ignores other jobs."""
+        """Take in the workers' process states that a `Probe` request has `found`, and decide which
+        workers are stopped or starved. Do nothing if `job` is the number of another I/O request."""
         if job != self._probe_job:
             return
         self._probe_job = 0

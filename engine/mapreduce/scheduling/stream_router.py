@@ -25,8 +25,8 @@ from engine.mapreduce.scheduling.attempts import AttemptTable, WorkerState
 from engine.mapreduce.scheduling.scheduler_types import SchedulerConfig
 
 CHUNKS_PER_WORKER = 2
-"""Number of decoded chunks per worker that may wait in files to be mapped. Workers that decode are
-included in the count, since the chunks being decoded take up room too."""
+"""Limit for the decoded chunks that may wait in files to be mapped, per worker of the job. Chunks
+that are still being decoded count too, since they also take up room."""
 THREADS_MAX = 32
 """Maximum number of threads with which one worker decodes a stream. More would decode faster than
 that worker can pass on their data."""
@@ -45,12 +45,14 @@ class StreamRouter:
         self._before = [0, *accumulate(end - first for first, end in self._streams)]
         self._usable: list[WorkerState] = []
         self._readers: int | None = None
-        """Number of streams that workers are decoding. It is only set once this step has found that
-        every free split is a chunk which is decoded or about to be; until then it is None."""
+        """Number of streams that workers are decoding. It is only set once the current round of
+        assignments has found that every free split is a chunk which is decoded or about to be;
+        until then it is None."""
 
     def begin_step(self, usable: list[WorkerState]) -> None:
-        """Begin a round of assignments to these workers. No split may become free until the round
-        ends, since results are cached."""
+        """Begin a round in which splits are assigned to the `usable` workers. No split may become
+        free until the round ends, since the router caches what it finds out about the free splits.
+        """
         self._usable, self._readers = usable, None
 
     def stream_of(self, task: int) -> tuple[int, int] | None:
@@ -160,8 +162,9 @@ class StreamRouter:
         """Return a free split close to `task` that is the beginning of a file, or else `task`
         itself.
 
-        It is used when a worker starts in the middle of a free interval. If two workers share a
-        document, counting documents per word needs an extra section in the run file.
+        It is used when a worker starts in the middle of a free interval. Starting at a file keeps
+        two workers from sharing a document, which would cost the word count an extra section in its
+        run file.
         """
         if task - 1 not in self._free:
             return task

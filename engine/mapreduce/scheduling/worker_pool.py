@@ -67,7 +67,8 @@ class WorkerPool:
     # --- links -----------------------------------------------------------------------------------
 
     def worker_of(self, link: Link) -> WorkerState | None:
-        """Return the worker at the other end of a link; None if it has joined over a newer link."""
+        """Return the worker at the other end of a connection (`link`), and mark it as reachable.
+        Return None if that worker is unknown or dead, or has joined over another connection."""
         worker = self.workers.get(link.node)
         if worker is None or worker.dead or worker.link != link:
             return None
@@ -75,10 +76,11 @@ class WorkerPool:
         return worker
 
     def join(self, now: Nanos, link: Link, pid: int) -> WorkerState | None:
-        """Register a worker; None if it is dead or the message is a duplicate.
+        """Register a worker that has sent `Join`, and return its state. Return None if the worker
+        is dead or the message is a duplicate.
 
-        Over a new link it counts as a new worker: attempts that were sent over the old one are
-        revoked.
+        A known worker that joins over a new connection starts afresh: the attempts that were sent
+        over its old connection are revoked.
         """
         worker = self.workers.get(link.node)
         if worker is None:
@@ -93,10 +95,11 @@ class WorkerPool:
         return worker
 
     def on_link_change(self, link: Link, up: bool) -> None:
-        """Revoke the tasks of a joined worker that disconnects.
+        """Handle a worker's connection going up or down. If the worker was started separately and
+        has disconnected, revoke its tasks.
 
-        A supervised worker keeps them: `on_exit` reports its death, and its lease covers a lost
-        link.
+        A worker that the coordinator has started keeps its tasks. `on_exit` reports if it dies, and
+        its lease expires if only the connection is lost.
         """
         worker = self.workers.get(link.node)
         if worker is not None and not worker.supervised and worker.link == link:
@@ -118,7 +121,8 @@ class WorkerPool:
     def start_missing(self, now: Nanos) -> None:
         """Start processes until the configured number of workers is running.
 
-        All are registered at once, since the environment may have started them in advance.
+        One call starts at most `SPAWNS_PER_STEP` processes. But all missing workers are registered
+        at once, since the environment may have started them in advance.
         """
         alive = len([w for w in self.workers.values() if w.supervised and not w.dead])
         if alive == self._config.workers and not self._to_spawn:
@@ -141,7 +145,8 @@ class WorkerPool:
                 self._outbox.start(Kill(worker.node))
 
     def on_spawned(self, job: int, error: str) -> None:
-        """Handle the end of a `Spawn` job; ignores other jobs."""
+        """Handle the result of a request to start a worker: after an `error`, mark that worker as
+        dead. Do nothing if `job` is the number of another I/O request."""
         node = self._spawn_jobs.pop(job, None)
         if node is not None and error and not self.workers[node].dead:
             self.workers[node].dead = True
@@ -190,8 +195,8 @@ class WorkerPool:
     # --- teardown --------------------------------------------------------------------------------
 
     def tear_down(self, now: Nanos) -> bool:
-        """Send `TearDown` to each worker that has had tasks since it last got one. Return whether
-        all reachable workers have answered."""
+        """Send `TearDown` to each worker that has had tasks since its last `TearDown`. Return
+        whether all reachable workers have answered."""
         if not self._config.has_teardown:
             return True
         for worker in self.usable():
@@ -303,7 +308,8 @@ class WorkerPool:
         return limit
 
     def _drop_worker(self, now: Nanos, worker: WorkerState) -> None:
-        """Free the tasks of a worker that hangs or is suspended, and kill it if possible."""
+        """Free the tasks of a worker that hangs or is suspended. Kill it if the coordinator has
+        started it, or if it has exceeded the record timeout."""
         timeout = self._config.record_timeout
         record_time = now - worker.record_started_at
         hung = timeout is not None and worker.is_timed and record_time >= timeout

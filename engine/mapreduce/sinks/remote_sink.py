@@ -74,7 +74,7 @@ class RemoteSink:
         return request
 
     def _check_outside(self, inputs: tuple[str, ...]) -> None:
-        """Raise UsageError if a file of the INPUTs lies in the folder."""
+        """Raise UsageError if one of the job's input files lies inside the output folder."""
         inside = canonical_url(self.name) + "/"
         starts = {name: re.split(r"[*?[]", canonical_url(public_name(name)))[0] for name in inputs}
         near = [
@@ -130,7 +130,8 @@ class RemoteSink:
         return {path.rpartition("/")[2] for path in paths}
 
     def load(self, folder: str, manifest: dict[str, Any]) -> None:
-        """Replace the files of the earlier job, if any, by those in `folder`."""
+        """Upload the output files in the local directory `folder`, and replace those of an earlier
+        job, if any."""
         paths = {name: os.path.join(folder, name) for name in listed_outputs(manifest)}
         self._replace_files(paths, manifest, self._system.put_file)
 

@@ -121,7 +121,9 @@ def _verify_files(out: str, manifest: dict[str, Any]) -> None:
 
 @contextmanager
 def _locked_staging(request: Request, sink: Sink) -> Iterator[str]:
-    """Yield the staging directory. It is deleted at the end unless it has a job to resume."""
+    """Context that locks and yields the local directory in which a job's output is kept until it is
+    loaded into `sink`. At the end, the directory is deleted unless it holds a job that can be
+    resumed."""
     folder = staging_path(request.scratch, sink.identity)
     while (lock := try_lock_staging(folder, sink.name)) is None:
         continue

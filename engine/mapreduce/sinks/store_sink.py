@@ -72,7 +72,8 @@ class StoreSink:
         return request._replace(output_format="pairs")
 
     def inspect(self) -> SinkState:
-        """Return the manifest, and whether any key has the prefix."""
+        """Read from the store the manifest of an earlier job, if there is one, and whether any key
+        has the output's prefix."""
         with self._url.connect() as store:
             found = store.get(self._manifest_key)
             has_keys = store.count(self._prefix, commands.prefix_end(self._prefix)) > 0

@@ -66,7 +66,8 @@ class JobArchive:
         }
 
     def write(self, folder: str) -> ArchiveFile:
-        """Write the archive into `folder` unless an equal one is there."""
+        """Write the archive into `folder`, unless an equal one is there already. Return its path
+        and digests."""
         whole, library = hashlib.sha256(pack(self._data)), hashlib.sha256()
         for name, source in sorted(self._files.items()):
             status = os.stat(source)

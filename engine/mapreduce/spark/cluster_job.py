@@ -295,8 +295,9 @@ def _stream_parts(plan: Plan, first: messages.Split, cores: int) -> Iterator[mes
     """Divide a stream, such as a compressed file, into ranges of chunks for separate tasks.
 
     Spark's tasks cannot pass decoded chunks to each other, so each decodes the stream from its
-    beginning. A stream gets as many tasks as its share of the cores. For a compiled job it gets
-    only one, since decoding is then the bottleneck; counting n-grams is the exception.
+    beginning. A stream gets a share of the cores in proportion to its size, and one task for each
+    of these cores. In a compiled job it gets only one task, since decoding is then the bottleneck,
+    unless the job counts n-grams.
     """
     size, limit = first.identity[0], split_bytes_of(plan.job)
     is_fast = plan.job.native and text_option(plan.job, "ngram") == 1

@@ -86,7 +86,8 @@ class Resources:
         return {OVERHEAD: _in_mebibytes(max(self._needed(memory), self._overhead()))}
 
     def memory_warning(self, memory: int) -> str:
-        """Return a warning if tasks with this `--memory` could exceed a limit, or else ""."""
+        """Return a warning if tasks with this `--memory` could exceed the memory that Spark's
+        settings give an executor outside its JVM. Otherwise return ""."""
         task, python = memory + PROCESS_BYTES, self._bytes(_PYTHON_MEMORY)
         if python and python < task * self._executor_cores:
             return (

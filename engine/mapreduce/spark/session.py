@@ -184,7 +184,7 @@ class DriverSession(Session):
         )
 
     def close(self) -> None:
-        """Cancel what runs, and wait until the driver process and its JVM have ended."""
+        """Cancel any running Spark job, and wait for the driver process and its JVM to end."""
         self._connection.shutdown(socket.SHUT_WR)  # also ends the copies of forked processes
         try:
             self._process.wait()

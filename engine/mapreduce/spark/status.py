@@ -32,7 +32,8 @@ class StatusLine:
             self._show("starting Spark", "", now)
 
     def update(self, status: ClusterStatus, now: float) -> None:
-        """Show the status."""
+        """Show the status of the Spark job in the progress line, or a notice if the job has long
+        been waiting for executors."""
         if not status.is_known:
             self._show(self._with_step("running"), "", now)
             return

@@ -39,7 +39,8 @@ class StatusReader:
         return self._read()[0]
 
     def final(self) -> ClusterStatus:
-        """Return the status of a submission that has succeeded."""
+        """Return the last status of a Spark job that has succeeded. Wait up to `LAG_SECONDS` for
+        Spark's status store to catch up."""
         deadline = Deadline(LAG_SECONDS)
         status, is_final = self._read()
         while not is_final and not self._lags:

@@ -37,7 +37,7 @@ VERSION_MIN = (3, 5)
 STATUS_SECONDS = 1.0
 CANCEL_SECONDS = 2.0
 """Time to wait after a task has failed before the Spark job is cancelled. If the job ends by itself
-before that, Spark keeps its Python workers for the next one."""
+before that, Spark keeps its Python workers for the next job."""
 BATCH_BYTES, CHUNK_BYTES_MAX, CHUNK_BYTES_MIN = 64 << 20, 256 << 10, 1 << 10
 """Target size of an Arrow batch that Spark passes to a reduce task, and the upper and lower limits
 for the size of the chunks into which shuffle data is cut, one per row."""

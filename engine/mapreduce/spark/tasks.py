@@ -227,7 +227,8 @@ class _Tasks:
         return TaskReport(kind, number, fields, supervisor.deaths, supervisor.peak_memory)
 
     def _guarded(self, number: int, work: Callable[[], TaskReport]) -> TaskReport:
-        """Call `work`, and return its report, unless another task has failed already.
+        """Call `work`, and return its report. If another task has failed already, return that
+        failure instead.
 
         An error that would recur is returned as a report too, so that Spark does not retry the
         task. An error that may be particular to this executor is raised.
