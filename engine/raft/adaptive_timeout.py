@@ -1,6 +1,6 @@
 """Adaptive election timeout: allows for delays on a busy computer before a member counts as dead.
 
-An idle leader sends heartbeats, and each is answered at once. If a message arrives later than that,
+An idle leader sends heartbeats, and each is answered at once. If a heartbeat or its reply is late,
 an event loop, processor, disk or network was busy, and may delay the next message as long. So the
 largest delay of the last minute extends the election timeout. Without load the delays are far below
 the timeout, which then has its configured value.

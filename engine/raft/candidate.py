@@ -44,7 +44,8 @@ class Candidate(Role):
             self._check_result()
 
     def _is_synced(self) -> bool:
-        """Return whether the campaign's term and vote are on disk; a pre-vote has none."""
+        """Return whether the candidate's new term and its own vote are on disk. This is always True
+        in a pre-vote, which changes neither."""
         return self.is_pre_vote or self.raft.state_is_synced()
 
     def on_vote_granted(self) -> None:

@@ -15,7 +15,7 @@ class Timeouts(Record):
     """Interval at which a leader without new entries sends heartbeats."""
     election_min: Nanos
     election_max: Nanos
-    """Range of the random election timeout."""
+    """The election timeout is drawn at random between `election_min` and `election_max`."""
 
 
 LAN_TIMEOUTS = Timeouts(40 * MILLISECOND, 150 * MILLISECOND, 300 * MILLISECOND)
@@ -48,8 +48,9 @@ class RaftConfig(Record):
     inflight_max: int = 8
     """Maximal number of messages with entries in flight to one follower; see `progress`."""
     replication_delay: Nanos = 0
-    """Time by which the leader delays new entries, and the heartbeats that confirm reads, to
-    followers that it does not need for a quorum; see `deferred_replication` and `read_index`."""
+    """Delay before the leader sends new entries to the followers that it does not need for a
+    quorum. The heartbeats that confirm reads are delayed likewise; see `deferred_replication` and
+    `read_index`."""
     uncommitted_max: int = 64 << 20
     """Maximal size of the uncommitted entries of a leader."""
     chunk_bytes: int = 1 << 20

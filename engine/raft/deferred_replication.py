@@ -25,7 +25,8 @@ if TYPE_CHECKING:
     from engine.raft.leader import Leader
 
 LARGE_BYTES = 128 << 10
-"""Entries with this many bytes in total are sent to all members at once."""
+"""Total size of a follower's unsent entries at which the leader sends them at once, even if it does
+not need that follower for a quorum."""
 
 
 class DeferredReplication:
@@ -66,7 +67,8 @@ class DeferredReplication:
         return defers
 
     def _has_been_sent_all(self, member: int) -> bool:
-        """Return whether the leader has sent this follower its whole log."""
+        """Return whether the leader is streaming entries to this member, and has sent it the whole
+        log. This is True for the leader itself."""
         leader = self._leader
         progress = leader.progress.get(member)
         if progress is None:

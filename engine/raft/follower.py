@@ -43,7 +43,8 @@ entries, client requests or vote requests."""
 
 
 class Follower(Role):
-    """Follower role; it campaigns at `election_deadline`."""
+    """Follower role. The member becomes a candidate if it receives nothing from a leader until
+    `election_deadline`."""
 
     def __init__(self, raft: Raft) -> None:
         super().__init__(raft)
@@ -57,8 +58,8 @@ class Follower(Role):
         self.leader_busy_at: Nanos = 0
         self._active_at: Nanos = raft.now
         self._idle_reply: Send | None = None
-        """If the last reply to the leader was marked as idle: the same reply without the mark.
-        Sending it ends the leader's pause between heartbeats."""
+        """Copy of the last reply to the leader without its `IDLE` hint; None if that reply had no
+        such hint. Sending the copy ends the leader's long pause between heartbeats."""
 
     def receive(self, link: Link, message: Message) -> None:
         if type(message) is AppendEntries:
@@ -110,7 +111,8 @@ class Follower(Role):
         self._reset_election_timer()
 
     def on_loop_stalled(self, delay: Nanos) -> None:
-        """Reset the election timer: messages from the leader may still be waiting."""
+        """Reset the election timer after this member's event loop has stalled, since messages from
+        the leader may be waiting unread."""
         self._reset_election_timer()
 
     def busy_heartbeats(self) -> list[Send]:

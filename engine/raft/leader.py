@@ -45,8 +45,8 @@ if TYPE_CHECKING:
     from engine.raft.node import Raft
 
 COMMIT_NOTICE_DIVISOR = 8
-"""If no new entries carry a new commit index to a follower, the leader sends it in an early
-heartbeat, after the heartbeat interval divided by this number."""
+"""Divisor of the heartbeat interval for announcing a new commit index. If the leader has no entries
+to send along with that index, it sends a heartbeat after this shorter interval."""
 
 
 class Leader(Role):
@@ -123,8 +123,8 @@ class Leader(Role):
         raft.add_result(Appended(request.context, first, raft.term))
 
     def refusal_reason(self) -> str:
-        """Return the reason to refuse proposals, "" if there is none. Refusing them when too many
-        bytes are uncommitted is the backpressure towards clients."""
+        """Return the reason why the leader must refuse proposals now; "" if there is none. One
+        reason is that too many bytes are uncommitted, which applies backpressure to clients."""
         raft = self.raft
         if (raft.disk_full or self._saw_full_disk) and self._quorum_lacks_space():
             return DISKS_FULL
@@ -197,7 +197,8 @@ class Leader(Role):
             self._start_transfer(target)
 
     def _most_up_to_date_voter(self) -> int:
-        """Return the live voter with the highest match index; 0 if there is none."""
+        """Return the voting follower with the highest match index, among those that are alive, have
+        replied to this leader, and have disk space. Return 0 if there is none."""
         candidates = [
             (progress.match, member)
             for member, progress in self.progress.items()
@@ -279,8 +280,9 @@ class Leader(Role):
             self._on_append_rejected(progress, reply)
 
     def _rest(self, progress: Progress) -> None:
-        """Pause the heartbeats to an idle follower. The pause ends at a multiple of
-        `idle_heartbeat`, so that the leader wakes up only once for all followers."""
+        """Pause the heartbeats to an idle follower, if pauses are enabled and the leader has no
+        work pending. The pause ends at a multiple of `idle_heartbeat`, so that the leader wakes up
+        only once for all followers."""
         pause = self.raft.config.idle_heartbeat
         if pause and self.raft.may_rest():
             progress.quiet_until = (self.raft.now // pause + 1) * pause
@@ -352,8 +354,8 @@ class Leader(Role):
         return progress is not None and progress.silence(self.raft.now) < timeout
 
     def has_live_leader(self) -> bool:
-        """Return whether a quorum has replied recently, so that it would not elect another
-        leader."""
+        """Return whether a quorum has replied to this leader recently, and so would not elect
+        another one."""
         return self.raft.membership.has_quorum(self.is_alive)
 
     def on_loop_stalled(self, delay: Nanos) -> None:

@@ -77,9 +77,9 @@ class LogView:
         """Return the last index up to `index` whose term is at most `term`, or `base` if there is
         none.
 
-        If another log has an entry of `term` at `index`, this is the last index at which the two
-        logs can agree. So the search for the point where they diverge skips a whole term at a time
-        (Raft, end of 5.3).
+        If another log has an entry of `term` at `index`, the result is the last index at which the
+        two logs can agree. So the search for the point where they diverge skips a whole term at a
+        time (Raft, end of 5.3).
         """
         upto = max(0, min(index, self.last) - self.base)
         return self.base + bisect_right(self.terms, term, 0, upto)

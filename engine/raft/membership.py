@@ -59,8 +59,8 @@ def encode_configuration(configuration: Configuration) -> bytes:
 
 
 def decode_configuration(body: bytes) -> Configuration:
-    """Decode a configuration; an empty body has no members. Raises
-    DecodeError."""
+    """Decode a configuration from the body of a log entry. An empty body gives a configuration
+    without members. Raises DecodeError."""
     return decode_as(Configuration, body) if body else Configuration()
 
 
@@ -164,7 +164,8 @@ class Membership:
         self._apply_latest()
 
     def truncate(self, first: int) -> None:
-        """Drop the configurations of entries from this index on, which were removed."""
+        """Drop the configurations in the log entries from index `first` on, after the log was
+        truncated there."""
         while self._history[-1][0] >= first and len(self._history) > 1:
             self._history.pop()
         self._apply_latest()
@@ -223,8 +224,8 @@ class Membership:
         self.peers = tuple([member.id for member in current.members if member.id != self.node_id])
 
     def has_quorum(self, agrees: Callable[[int], bool]) -> bool:
-        """Return whether the members that agree are a quorum: a majority in each half of a joint
-        configuration."""
+        """Return whether the members for which `agrees` is true are a majority of the voters. A
+        joint configuration needs a majority of both the old and the new voters."""
         voters, outgoing = self.voters, self.outgoing
         if outgoing and 2 * sum(map(agrees, outgoing)) <= len(outgoing):
             return False

@@ -114,8 +114,9 @@ class MembershipChange:
     # --- automatic steps -------------------------------------------------------------------------
 
     def continue_transition(self) -> None:
-        """Leave a joint configuration, promote a learner that has caught up, or step down if this
-        member is no longer a voter."""
+        """Take the next step of a membership change, if the current configuration is committed. The
+        leader leaves a joint configuration, steps down if it is no longer a voter, or promotes a
+        joining learner that has caught up."""
         leader, raft = self._leader, self._leader.raft
         if raft.membership.index > raft.commit_index or raft.commit_index < leader.term_start_index:
             return

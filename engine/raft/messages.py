@@ -44,7 +44,8 @@ class VoteRequest(Record):
 
 @register_message(129)
 class VoteReply(Record):
-    """Reply to a vote request. `term` is the requested term if granted, else the current one."""
+    """Reply to a vote request. `term` is the requested term if the vote is granted, and otherwise
+    the voter's current term."""
 
     term: int
     sender: int
@@ -179,7 +180,8 @@ class Propose(Record):
 
 
 class RequestReadIndex(Record):
-    """Confirm that there is no newer leader. The result is `ReadState` or `RequestRefused`."""
+    """Request to confirm that there is no newer leader, so that a read can be served. The result is
+    `ReadState` or `RequestRefused`."""
 
     context: int
 
@@ -213,7 +215,8 @@ class SnapshotSaved(Record):
     last: int
     size: int
     replaces_all: bool = False
-    """True if the snapshot before it is damaged or deleted, and must no longer be sent."""
+    """True if the previous snapshot is damaged or deleted, so that the leader must no longer send
+    it to followers."""
 
 
 class DiskSpace(Record):
@@ -236,8 +239,9 @@ RaftEvent = Event | Request | SnapshotSaved | DiskSpace | LeaderMissed
 
 
 class Appended(Record):
-    """Result: the first entry of a proposal, or a configuration, was appended at index `first` in
-    `term`. It has no effect if an entry of another term is committed at that index."""
+    """Result of `Propose` or `ChangeMembers`: the request's entries were appended in `term`,
+    starting at index `first`. The request has no effect if an entry of another term is committed at
+    that index."""
 
     context: int
     first: int
@@ -253,7 +257,8 @@ class RequestRefused(Record):
 
 
 class StoreChunk(Record):
-    """Job: store a chunk of the snapshot that is being received. The result is the next offset."""
+    """Request of the Raft node that the server store a chunk of the snapshot that is being
+    received. The result is the offset of the next chunk."""
 
     last: int
     term: int
@@ -263,8 +268,8 @@ class StoreChunk(Record):
 
 
 class FinishSnapshot(Record):
-    """Job: verify and keep the received snapshot. The result is its `SnapshotMetadata`, or an error
-    if the snapshot was damaged and has been deleted."""
+    """Request of the Raft node that the server verify and keep a received snapshot. The result is
+    its `SnapshotMetadata`, or an error if the snapshot was damaged and has been deleted."""
 
     last: int
     term: int

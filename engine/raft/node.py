@@ -184,8 +184,10 @@ class Raft:
         self.role.on_timer()
 
     def _receive(self, link: Link, message: Message) -> None:
-        """Apply the rules for all servers (figure 2): adopt a later term; ignore an earlier one, or
-        reply with the current one."""
+        """Handle a message from another member by the rules for all servers (figure 2 of the
+        paper). If its term is later, adopt that term, with exceptions for pre-votes and ignored
+        vote requests. If its term is earlier, ignore it or reply with the current term. Otherwise
+        pass it on to the role or to the handler of vote requests."""
         if message.to != self.node_id or message.sender == self.node_id:
             return
         term = message.term
@@ -275,7 +277,8 @@ class Raft:
         role.begin()
 
     def random_election_timeout(self) -> Nanos:
-        """Return a random election timeout; it is longer after failed campaigns, for slow disks."""
+        """Return a random election timeout. It is longer after failed campaigns, since a slow disk
+        may have caused them. Measured message delays and a full disk also lengthen it."""
         timing = self.config.timeouts
         spread = self.rng.randint(timing.election_min, timing.election_max)
         longer = spread << min(self.failed_campaigns, self.config.backoff_max)
@@ -445,8 +448,8 @@ class Raft:
         return self.commit_index
 
     def _collect_writes(self) -> tuple[Write, ...]:
-        """Return all records to write. The term and vote come first: no entry on disk may have a
-        later term than the state on disk."""
+        """Remove and return the records that have to be written to disk. A changed term and vote
+        come first, since no entry on disk may have a later term than the stored current term."""
         self.write_ticket += 1
         if self._dirty:
             self._writes.insert(0, HardState(self.config.group, self.term, self.vote))

@@ -33,8 +33,8 @@ class Progress:
         self.commit_sent = 0
         """Last commit index sent to the follower."""
         self.read_round_acked = 0
-        """Number of the last round of heartbeats that confirms reads (ReadIndex) which the follower
-        has acknowledged."""
+        """Number of the last ReadIndex round that the follower has acknowledged. A round is a set
+        of heartbeats that confirms reads."""
         self.read_round_sent = 0
         """Number of the last ReadIndex round that was sent to the follower."""
         self.read_round_due = 0
@@ -53,7 +53,7 @@ class Progress:
         self.deferred_until: Nanos = 0
         """Time at which deferred entries are sent; 0 if none are deferred."""
         self.paused = False
-        """True if a probe or a snapshot chunk is unanswered."""
+        """True while the follower has not answered a probe of its log or a snapshot chunk."""
         self.chunk_sent_at: Nanos = self.last_sent_at
         """Time when a snapshot chunk was last sent."""
         self.chunk_retries = 0
@@ -86,7 +86,8 @@ class Progress:
         return now - max(self.last_response_at, self.quiet_until)
 
     def awaits_commit(self) -> bool:
-        """Return whether the follower was sent entries beyond the commit index that it knows."""
+        """Return whether the leader is streaming entries to the follower, and has sent it entries
+        beyond the last commit index that it sent."""
         return self.commit_sent < self.next - 1 and self.state == STREAM
 
     def probe(self, first: int) -> None:
@@ -112,12 +113,13 @@ class Progress:
         self.paused, self.last_sent_at, self.chunk_sent_at = True, now, now
 
     def chunk_retry_at(self, heartbeat: Nanos) -> Nanos:
-        """Return the time at which an unanswered chunk is sent again, whatever else was sent
-        meanwhile. The interval doubles while no response arrives, so that copies do not pile up on
-        a slow connection."""
+        """Return the time at which an unanswered snapshot chunk is sent again. Heartbeats do not
+        postpone it. The interval doubles while no response arrives, so that copies do not pile up
+        on a slow connection."""
         return self.chunk_sent_at + (heartbeat << min(self.chunk_retries, CHUNK_BACKOFF_MAX))
 
     def inflight_limit(self, sync_time: Nanos, limit: int) -> int:
-        """Return how many messages with entries may be in flight to the follower: between 1 and
-        `limit`, and the more the longer the round trip is compared with a disk sync."""
+        """Return how many messages with entries may be in flight to the follower, between 1 and
+        `limit`. The number grows with the ratio of the round-trip time to `sync_time`, the duration
+        of a disk sync."""
         return max(1, min(limit, self.round_trip // (4 * sync_time + 1_000_000)))

@@ -41,8 +41,9 @@ class ReadIndexQueue:
         self.has_pending = True
 
     def start_round(self) -> None:
-        """Confirm the reads of the current round if a quorum has replied, then start the next
-        round."""
+        """Advance the waiting reads. If a quorum has replied to the current round of heartbeats,
+        confirm that round's reads. Once no round is in progress, start one for the reads that have
+        arrived since, provided that the leader has committed an entry of its term."""
         leader = self._leader
         raft = leader.raft
         if self._unconfirmed and not self._confirm():

@@ -47,14 +47,16 @@ class ReadProbes:
         self._voters: tuple[int, ...] = ()
         self._unanswered: set[int] = set()
         self._answered: list[int] = []
-        """Followers that have replied in the last round; the next round asks only them."""
+        """Followers that have replied to the last round of probes. If they are enough for a quorum,
+        the next round asks only them."""
         self._asked_all = False
         self._paused_until: Nanos = 0
 
     def can_start(self, applied_index: int, now: Nanos) -> bool:
-        """Return whether a round of probes can start now. This member must be the leader, know the
-        commit index and have applied it; no other round, pause or joint configuration may be in
-        progress."""
+        """Return whether a round of read probes can start now. This member must be a voter and the
+        leader, have committed an entry of its term, and have applied all committed entries. No
+        round may be in progress, probes must not be paused, and the configuration must not be
+        joint."""
         raft, role = self._raft, self._raft.role
         return (
             type(role) is Leader

@@ -36,7 +36,8 @@ class Role:
         return False
 
     def is_behind(self) -> bool:
-        """Return whether the leader has committed entries that this member has not."""
+        """Return whether this member is a follower whose commit index is lower than the one that
+        the leader has reported."""
         return False
 
     def has_live_leader(self) -> bool:
@@ -49,7 +50,8 @@ class Role:
         """Handle a sign that a client or a candidate does not reach the leader."""
 
     def on_link_change(self, link: Link, up: bool) -> None:
-        """Handle a connection that was opened or closed; this is only a hint."""
+        """Handle a connection that was opened or closed. The event is only a hint as to whether the
+        other member is alive."""
 
     def on_vote_granted(self) -> None:
         """Handle a vote that this member granted to another candidate."""

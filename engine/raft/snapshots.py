@@ -90,8 +90,8 @@ class SnapshotTracker:
             raft.write_base(snapshot.last, snapshot.term, snapshot.config)
 
     def _restart_after(self, snapshot: SnapshotMetadata) -> None:
-        """Continue from this snapshot. Later entries are kept if the log agrees with its last
-        entry."""
+        """Load the state machine from this snapshot. If the log contains the snapshot's last entry,
+        keep the log; otherwise discard it."""
         raft = self.raft
         if raft.log.term(snapshot.last) != snapshot.term:
             raft.reset_log(snapshot.last, snapshot.term, snapshot.config)
@@ -112,11 +112,13 @@ class SnapshotTracker:
             self._job = raft.start_job(StoreChunk(last, term, size, offset, data))
 
     def is_storing_chunk(self, job: int) -> bool:
-        """Return whether this job writes a chunk. Such a job fails only on a full disk."""
+        """Return whether the background job numbered `job` writes a received snapshot chunk to
+        disk. Such a job fails only on a full disk."""
         return job == self._job and not self._is_finishing
 
     def _is_stale(self, request: InstallSnapshot) -> bool:
-        """Return whether the log already covers this snapshot."""
+        """Return whether this member has already committed all entries that the leader's snapshot
+        covers."""
         return request.last <= self.raft.commit_index
 
     def _match_reply(self, request: InstallSnapshot, match: int, *, lost: bool) -> AppendReply:

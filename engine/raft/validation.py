@@ -66,13 +66,14 @@ def _request_is_valid(raft: Raft, request: AppendEntries) -> bool:
 
 
 def _sender_may_lead(raft: Raft, message: AppendEntries | InstallSnapshot) -> bool:
-    """Return whether the sender may be the leader: a term has only one."""
+    """Return False if the message is of the current term, and another member is already known to
+    lead that term. Otherwise return True."""
     return message.term != raft.term or raft.leader in (0, message.sender)
 
 
 def _entries_are_valid(raft: Raft, request: AppendEntries) -> bool:
-    """Return whether terms do not decrease, checksums match, and no committed entry would
-    change."""
+    """Return whether the entries of an `AppendEntries` are valid: their terms do not decrease,
+    their checksums match, they are well-formed, and none would replace a committed entry."""
     term = request.previous_term
     for entry in request.entries:
         if not term <= entry.term <= request.term or crc32c(entry.body) != entry.crc:

@@ -24,7 +24,8 @@ class VoteRequestHandler:
         self.raft = raft
 
     def handle(self, link: Link, request: VoteRequest) -> None:
-        """Reply to a vote request of the current term, or to a pre-vote request of a later one."""
+        """Grant or refuse a vote or a pre-vote. Send no reply if this member may not vote, or
+        ignores candidates because it is in contact with a leader."""
         raft = self.raft
         if not self.may_consider(request):
             raft.role.on_leader_missed()
