@@ -73,14 +73,16 @@ def find_read_only_command(args: Sequence[bytes]) -> Command:
 
 
 def user_name(client: Client) -> str:
-    """Return the name of the client's user, or "" if it is unauthenticated."""
+    """Return the name of the client's user: "" if the client still has to authenticate, and
+    `DEFAULT_USER` if the gateway has no users."""
     if client.user is not None:
         return client.user.name
     return "" if client.find_command is find_unauthenticated_command else DEFAULT_USER
 
 
 class Acl:
-    """Permissions of one listener's connections; events are counted in the listener's `counts`."""
+    """Authentication and permission checks for the connections of one listener. Refusals and wrong
+    passwords are counted in the listener's `counts`."""
 
     def __init__(self, users: UserList, listener: RespListener) -> None:
         self.users, self._listener = users, listener

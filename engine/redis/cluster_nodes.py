@@ -71,7 +71,8 @@ class ClusterNodes:
         self._nodes: dict[str, ClusterNode] = {replica.clients: self.myself}
         """Nodes by the client endpoint of the replica."""
         self._leaders: set[str] = set()
-        """Endpoints of the replicas that said that they lead their group."""
+        """Client endpoints of the replicas that lead their group, according to their last answer.
+        """
         self._asked: set[str] = set()
         """Endpoints that were connected at the last refresh."""
         self._answered = {replica.clients}
@@ -97,7 +98,8 @@ class ClusterNodes:
                 self._connections.send(server, GetRedisAddress())
 
     def on_address(self, server: str, message: RedisAddress) -> None:
-        """Store the answer of the replica with the client endpoint `server`."""
+        """Record the Redis address that the replica at the client endpoint `server` has sent, and
+        whether that replica leads its group."""
         del self._silent_intervals[server]
         self._answered.add(server)
         if self.suspect is not None and self.suspect.member == message.member:
@@ -157,13 +159,15 @@ class ClusterNodes:
         return nodes[0] if nodes else None
 
     def redirect(self, shard: int) -> ClusterNode | None:
-        """Return the node to which clients are sent for a shard, None to serve it here."""
+        """Return the node to which clients are redirected for a shard, or None if this replica
+        should handle their commands itself."""
         state = self._handler.group_state
         assert state is not None
         return None if shard in state.serving else self.owner_of(shard)
 
     def groups(self) -> list[NodeGroup]:
-        """Return all groups with their slots. This replica's group comes first."""
+        """Return the groups that own hash slots, each with its slots. This replica's group always
+        comes first, and also gets the slots of groups that have no reachable node."""
         state = self._handler.group_state
         assert state is not None
         owners = state.configuration.owners

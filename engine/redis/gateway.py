@@ -1,8 +1,9 @@
 """Redis gateway of a replica. The replica's event loop treats it as one more listener for clients.
 
 Simple commands such as GET and SET take a compiled fast path (`engine.kernels.resp`), and never
-reach this module. Other commands on keys become jobs for the executor at the leader. Consecutive
-jobs of one connection are sent together, as its *pipeline*.
+reach this module. Other commands on keys are sent to the executor, which runs them at the leader of
+their shard. Each such command, transaction or script is a `Job`. Consecutive jobs of one connection
+are sent together, as its `Pipeline`.
 
 The gateway itself handles commands that iterate over many keys (`scan`), and those about the
 connection (`connection_commands`). The commands of a connection take effect in the order in which
@@ -299,8 +300,8 @@ class Gateway:
         return self.request_handler.is_sharded and not self.store.is_sharded
 
     def _use_shards(self) -> None:
-        """Serve a store that has become a sharded one. Clients that are connected have to connect
-        again, since their commands may have been sent to the unsharded store."""
+        """Switch the gateway to sharded operation after the store has become sharded. This
+        disconnects all clients, since their commands may have been sent to the unsharded store."""
         for client in list(self.listener.clients.values()):
             self.listener.drop(client, graceful=True)
         self.store.connections.close()
@@ -470,8 +471,9 @@ class Gateway:
             pipeline.is_closed = True
 
     def _divide(self, client: Client, command: Command, args: list[bytes]) -> bool:
-        """Split a multi-key command such as MGET or DEL into several jobs, if its keys may be in
-        different shards or are too many for one job. Return whether it was split."""
+        """Split a multi-key command such as MGET or DEL into several requests to shard leaders, if
+        its keys may be in different shards or are too many for one request. Return whether it was
+        split. In cluster mode, keys in different hash slots raise CommandError instead."""
         store, prefix = self.store, key_prefix(client.database)
         if store.nodes is not None:
             store.locate(client.database, args[1:])
@@ -496,7 +498,8 @@ class Gateway:
         return client.pipeline
 
     def add_job(self, client: Client, job: Job) -> Pipeline:
-        """Add a job to the client's pipeline, and return the pipeline."""
+        """Queue a command, transaction or script (`job`) for sending to the leader of its shard.
+        Return the client's pipeline, the group of commands with which it is sent."""
         pipeline = client.pipeline or self._pipeline_of(client)
         pipeline.slots.append(job)
         pipeline.add(job)
@@ -525,8 +528,8 @@ class Gateway:
             self.store.end_wait(pipeline)
 
     def _on_returned(self, pipeline: Pipeline) -> None:
-        """Handle a pipeline whose jobs have returned from the leaders: send the client the replies
-        that are next in order, and continue with its input."""
+        """Handle the leaders' results for a client's pipelined commands: send the client the
+        replies that are next in order, and continue with its input."""
         client: Client = pipeline.client
         slots, stream = pipeline.slots, client.stream
         if pipeline.pop is not None and not stream.closed and _is_given_up(client, pipeline.pop):
@@ -562,7 +565,9 @@ class Gateway:
             client.pipeline.add_reply(encoded)
 
     def finish_command(self, client: Client, value: Reply) -> None:
-        """Send the reply of the command that was being executed, and go on with the next."""
+        """Send the reply to a command that the gateway has answered asynchronously, and continue
+        with the client's next command. If the reply means that no leader has answered, close the
+        connection instead."""
         if client.discard_input and not client.busy:  # an internal error was its last reply
             return
         try:
@@ -581,8 +586,9 @@ class Gateway:
 
 
 def _is_given_up(client: Client, pop: Job) -> bool:
-    """Return whether a client has gone away, so that it would not read the elements that its pop
-    returns. This needs a check of its own, because writing to the socket would still succeed."""
+    """Return whether a client has gone away, and so would not read the elements that its pop
+    command, such as BLPOP, has removed. Writing the reply would not reveal that, since the write
+    would still succeed."""
     if pop.timeout is None:
         return client.has_left(GIVEN_UP_MS)
     return pop.reply is not None and pop.reply not in NULLS and client.has_left(0)

@@ -19,7 +19,7 @@ CLUSTER_DOWN = b"-CLUSTERDOWN no leader responded; nothing was executed\r\n"
 OUTAGES = UNKNOWN_OUTCOME, CLUSTER_DOWN
 """Internal error replies which mean that no leader has answered. They are never sent: the
 connection is closed instead, as if Redis were down. Client libraries retry after that, whereas an
-error reply would crash many job workers."""
+error reply would crash the workers of many job queues."""
 NO_DISK_SPACE = (
     b"-MISCONF No space left on the disks of too many replicas; nothing was executed. Writes "
     b"resume when there is space\r\n"
@@ -174,7 +174,7 @@ def _append_items(out: list[bytes], items: Sequence[Any], resp3: bool) -> None:
 
 
 def null_array(resp3: bool) -> bytes:
-    """Return the null reply of an EXEC that was not executed."""
+    """Return the encoded null array, the reply to an EXEC whose transaction was not run."""
     return b"_\r\n" if resp3 else b"*-1\r\n"
 
 

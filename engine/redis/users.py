@@ -156,7 +156,8 @@ def keys_folder(keys: str) -> str:
 
 
 def load_users(keys: str | None) -> UserList | None:
-    """Return the users in this key folder, or None if it has no users file. Raises RefusedError."""
+    """Return the users in the key folder that the value of `--keys` refers to. Return None if it
+    refers to no key folder, or if the folder has no users file. Raises RefusedError."""
     if keys is None or not is_keyring_path(keys):
         return None
     folder = keys_folder(keys)

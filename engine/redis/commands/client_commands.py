@@ -159,7 +159,8 @@ def _flags(client: Client) -> str:
 
 
 def _last_command(client: Client) -> str:
-    """Return the name of the command with which the client's last input begins, or NULL."""
+    """Return the `cmd` field of CLIENT LIST: the name of the first command in the data last
+    received from the client, or "NULL" if that is no known command."""
     words = _FIRST_WORDS.match(client.last_input.lower())
     if words is None or (name := words[1].decode()) not in COMMANDS:
         return "NULL"

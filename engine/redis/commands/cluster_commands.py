@@ -26,7 +26,8 @@ Args = Sequence[bytes]
 
 
 class ClusterView(Record):
-    """Cluster as a client sees it. `epoch` increases with each change."""
+    """Layout of the Redis Cluster that the CLUSTER command reports to a client. `epoch` increases
+    with each change of the layout."""
 
     myself: ClusterNode
     groups: Sequence[NodeGroup]

@@ -96,7 +96,8 @@ def _describe(command: Command) -> list[Reply]:
 
 
 def _find_keys(command: Command | None, args: Args) -> Reply:
-    """Return the reply to COMMAND GETKEYS for the words of a command. Raises CommandError."""
+    """Return the reply to COMMAND GETKEYS: the keys among `args`, which are a command's name and
+    arguments. Raises CommandError."""
     if command is None:
         raise CommandError("ERR Invalid command specified")
     if not command.first_key and "movablekeys" not in command.flags:

@@ -49,7 +49,7 @@ BY_CATEGORY = {
         _parent("xinfo", "readonly"),
     ),
 }
-"""Commands on keys by their ACL category."""
+"""Commands that access keys, grouped by their ACL category."""
 
 _COMMANDS = (
     *[command for commands in BY_CATEGORY.values() for command in commands],
@@ -115,10 +115,8 @@ def look_up(args: Sequence[bytes]) -> Command | None:
 
 
 def find_command(args: Sequence[bytes]) -> Command:
-    """Return the command that these words call.
-
-    Raises CommandError if there is no such command, or if the number of words is wrong.
-    """
+    """Return the table entry for the command in `args`. Raises CommandError if there is no such
+    command, or if it has the wrong number of arguments."""
     command = BY_WORD.get(args[0].lower())
     if command is None:
         raise unknown_command(args)
@@ -130,7 +128,8 @@ def find_command(args: Sequence[bytes]) -> Command:
 
 
 def check_arity(command: Command, count: int) -> bool:
-    """Return whether a command may have this number of words."""
+    """Return whether `count` words, including the command's name, are a valid number for this
+    command."""
     return count == command.arity or 0 < -command.arity <= count
 
 

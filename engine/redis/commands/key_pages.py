@@ -90,7 +90,8 @@ def _next_position(position: KeyPosition, keys: list[bytes], more: bool) -> KeyP
 def count_keys(
     parts: Sequence[StorePart], ranges: Ranges, on_count: Callable[[Reply], None]
 ) -> None:
-    """Count the keys of these ranges. `on_count` receives the number, or an error reply."""
+    """Count the keys within `ranges` in all shards of `parts`. Call `on_count` with the total, or
+    with an error reply."""
     missing, total = len(parts), 0
     error: CommandError | EncodedReply | None = None
 

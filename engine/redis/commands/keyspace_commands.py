@@ -95,8 +95,8 @@ def random_key(gateway: CommandGateway, client: Client, _: Args) -> None:
 
 
 def cluster(gateway: CommandGateway, client: Client, args: Args) -> None:
-    """Run CLUSTER. The subcommand COUNTKEYSINSLOT is handled here, since it has to read all keys of
-    a shard; the others are answered at once."""
+    """Run CLUSTER. In a sharded store, the subcommand COUNTKEYSINSLOT is handled here, since it has
+    to read all keys of a shard. The other subcommands are answered at once."""
     if not gateway.store.is_sharded or args[1].upper() != b"COUNTKEYSINSLOT" or len(args) != 3:
         gateway.reply(client, run_connection_command(gateway, client, "cluster", args))
         return

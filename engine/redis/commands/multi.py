@@ -1,5 +1,5 @@
 """MULTI, EXEC and WATCH. The gateway queues the commands of a transaction, and at EXEC sends them
-to the leader as one atomic task."""
+together to the leader, which runs them atomically."""
 
 from __future__ import annotations
 
@@ -71,7 +71,8 @@ def discard(gateway: CommandGateway, client: Client, args: Args) -> None:
 
 
 def abort(client: Client, error: CommandError) -> CommandError:
-    """End the transaction because EXEC itself is refused, and return the error for that."""
+    """Discard the client's transaction because its EXEC command was refused with `error`, and
+    return the EXECABORT error to reply with."""
     client.end_transaction()
     reason = str(error).removeprefix("ERR ")
     return CommandError(f"EXECABORT Transaction discarded because of: {reason}")

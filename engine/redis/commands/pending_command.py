@@ -16,14 +16,16 @@ reply instead."""
 
 
 class ResponseReceiver(Protocol):
-    """Owner of submitted requests: it receives each packed response, or an error reply."""
+    """Interface of an object that has sent requests to the store. It receives each response, packed
+    as msgpack, or an error reply."""
 
     def on_response(self, raw: bytes, /) -> None: ...
     def on_error(self, reply: EncodedReply, /) -> None: ...
 
 
 class PendingCommand:
-    """Responses to one command's requests; `on_done` receives all of them, or an error reply."""
+    """Collector of the store's responses to the requests that one Redis command has made. `on_done`
+    is called once with all of them, or with an error reply."""
 
     __slots__ = ("expected", "on_done", "responses")
 

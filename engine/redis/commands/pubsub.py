@@ -153,8 +153,8 @@ class PubSub:
 
     def _after_change(self, client: Client) -> None:
         """Hold back a client's replies until the group leaders have recorded its changed
-        subscriptions. A PUBLISH that follows the confirmation then reports the right number of
-        subscribers."""
+        subscriptions. So once the client has the reply to its SUBSCRIBE, any PUBLISH counts it as a
+        subscriber."""
 
         def release() -> None:
             client.holds -= 1
@@ -193,8 +193,8 @@ class PubSub:
 
     def complete_reply(self, args: Args, reply: bytes, resp3: bool) -> bytes:
         """Return the leader's reply to PUBLISH or PUBSUB, corrected for this gateway's own
-        subscribers. A newly elected leader, or one of an earlier release, may not know about them.
-        """
+        subscribers. A newly elected leader, or one of an earlier release, may not know about those
+        subscribers."""
         if args[0].lower() == b"publish":
             own = sum([len(clients) for _, clients in self._receivers(args[1])])
             return b":%d\r\n" % own if reply.startswith(b":") and own > int(reply[1:]) else reply
@@ -246,7 +246,8 @@ class PubSub:
             listener.count_buffers(client)
 
     def _drop_all(self) -> None:
-        """Disconnect the subscribers: that is how Redis clients learn of missed messages."""
+        """Disconnect all subscribers after published messages were lost. A closed connection is how
+        Redis clients learn that they may have missed messages."""
         groups = [clients for table in self._subscribers for clients in table.values()]
         for client in {client for clients in groups for client in clients}:
             self._gateway.listener.drop(client)

@@ -89,7 +89,8 @@ class ScanCommands:
         read_keys(position, bounds, left, on_page)
 
     def _parse_options(self, args: Sequence[bytes]) -> tuple[bytes, int, bytes | None]:
-        """Return the pattern, the count, and the kind of the keys that are wanted."""
+        """Parse the options of SCAN, and return the values of MATCH, COUNT and TYPE. The last is
+        None if it is not given. Raises CommandError."""
         pattern, count, kind = b"*", 10, None
         for index in range(2, len(args), 2):
             option = args[index].upper()
@@ -107,7 +108,8 @@ class ScanCommands:
         return pattern, count, kind
 
     def _find(self, cursor: bytes) -> KeyPosition:
-        """Return the position of a cursor. Raises CommandError."""
+        """Return the position at which the scan with this cursor continues; cursor 0 starts a new
+        scan. Raises CommandError if this gateway does not know the cursor."""
         if not int(cursor):
             return KeyPosition(self._gateway.store.scanned_parts())
         position = self._cursors.get(int(cursor))

@@ -33,7 +33,8 @@ class Script(Record):
     disconnects: bool = False
 
     def call(self, digest: str, space: Keyspace, args: Sequence[bytes]) -> Reply:
-        """Run the script with the words of EVAL or EVALSHA. Errors are worded as in Redis 7."""
+        """Run this Python version of a script. `args` are the name and arguments of the EVAL or
+        EVALSHA command. Errors are worded as in Redis 7."""
         try:
             return self.run(space, args[3], args[4:])
         except CommandError as error:
@@ -59,7 +60,8 @@ def find_known_script(digest: bytes, args: Sequence[bytes]) -> Script | None:
 
 
 def release(space: Keyspace, key: bytes, argv: Argv) -> int:
-    """Delete the lock if it holds the token: argv is the token."""
+    """Delete the lock `key` if it holds the caller's token, `argv[0]`. Return 1 if it was deleted,
+    and otherwise 0."""
     return int(space.value(key) == argv[0] and space.delete(key))
 
 
@@ -88,7 +90,8 @@ def make_reacquire(*, deletes: bool) -> Callable[[Keyspace, bytes, Argv], int]:
     time to live of 0 or less deletes the lock, as in redis-py before 8.2."""
 
     def reacquire(space: Keyspace, key: bytes, argv: Argv) -> int:
-        """Replace the lock's time to live: argv is the token and milliseconds."""
+        """Replace a lock's time to live if the lock still holds the caller's token. `argv` is the
+        token and the new time in milliseconds."""
         token, time = argv
         return _expire(space, key, time, deletes) if space.value(key) == token else 0
 
@@ -121,12 +124,14 @@ def _number(text: bytes) -> float:
 
 
 def increment(space: Keyspace, key: bytes, argv: Argv) -> int:
-    """Add to a counter, which begins at 0: argv is the number to add."""
+    """Add the number `argv[0]` to the counter `key`, and return the sum. A missing counter starts
+    at 0."""
     return strings.add(space, key, parse_integer(argv[0]))
 
 
 def increment_existing(space: Keyspace, key: bytes, argv: Argv) -> int | None:
-    """Add to a counter; return None if it does not exist: argv is the number to add."""
+    """Add the number `argv[0]` to the counter `key`, and return the sum. Return None if the counter
+    does not exist."""
     return None if space.value(key) is None else increment(space, key, argv)
 
 

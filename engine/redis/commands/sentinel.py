@@ -60,7 +60,7 @@ class Sentinel:
         self._is_reachable = False
         self._waiting: list[tuple[Client, Args]] = []
         self._master: ClusterNode | None = None
-        """Node that subscribers of Sentinel events were last told is the master."""
+        """Node that the last Sentinel event has announced as the master."""
         self._down: ClusterNode | None = None
         """Former master that is listed as down."""
         self._leader, self._changed_at = gateway.replica.raft.leader, gateway.store.clock()

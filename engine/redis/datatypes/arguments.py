@@ -33,7 +33,7 @@ def parse_integer(text: bytes, error: str = "", minimum: int = INT64_MIN) -> int
 
 
 def parse_database(text: bytes) -> int:
-    """Return the number of a database. Raises CommandError."""
+    """Parse a database number, as in SELECT. Raises CommandError if there is no such database."""
     database, low, high = parse_integer(text), -(1 << 31), (1 << 31) - 1
     if not low <= database <= high:
         raise CommandError(f"ERR value is out of range, value must between {low} and {high}")
@@ -43,7 +43,8 @@ def parse_database(text: bytes) -> int:
 
 
 def parse_count(text: bytes) -> int:
-    """Return the number of elements to pop. Raises CommandError."""
+    """Parse the count argument of a command such as LPOP. Raises CommandError unless it is an
+    integer of at least 0."""
     return parse_integer(text, "ERR value is out of range, must be positive", 0)
 
 

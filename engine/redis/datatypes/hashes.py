@@ -1,4 +1,4 @@
-"""Commands for hashes. Fields are in the order of their bytes."""
+"""Commands for hashes. The fields of a hash are kept sorted by their bytes."""
 
 from __future__ import annotations
 

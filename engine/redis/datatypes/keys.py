@@ -136,7 +136,8 @@ def invalid_expire_time(name: str) -> CommandError:
 
 
 def make_expire(name: str, unit: str) -> CommandFunction:
-    """Return the function of EXPIRE or a variant; `unit` is the corresponding option of SET."""
+    """Return the function that implements EXPIRE or a variant. `unit` says how its time argument is
+    read: "EX", "PX", "EXAT" or "PXAT", as in the options of SET."""
 
     def expire(space: Keyspace, args: Args) -> Reply:
         flags = _parse_flags(args[3:])
@@ -174,7 +175,8 @@ def _may_change(flags: set[bytes], old: Expiry | None, at: int) -> bool:
 
 
 def _make_ttl(unit: str) -> CommandFunction:
-    """Return the function of TTL or a variant, which replies in a unit of `TIME_UNITS`."""
+    """Return the function that implements TTL or a variant. `unit` selects the form of its reply:
+    "EX" or "PX" for the remaining seconds or milliseconds, "EXAT" or "PXAT" for a Unix time."""
     scale, is_absolute = TIME_UNITS[unit], unit.endswith("AT")
 
     def ttl(space: Keyspace, args: Args) -> Reply:

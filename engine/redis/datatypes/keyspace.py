@@ -68,8 +68,8 @@ READ_BYTES_MAX = 64 << 20
 """Limits for one transaction, which bound its time and memory: bytes written, rows read and bytes
 read. The limit on rows is higher than the number that fits into any reply."""
 PASSED_PER_READ = 16
-"""Discount for searches: this many rows or keys that a search only skips over count as one row
-toward the transaction's read limit."""
+"""Number of rows or keys that a search may skip over for the cost of reading one row, when it is
+counted toward the transaction's read limit."""
 REPLY_ITEM_BYTES = 6
 """Minimal number of bytes that RESP adds to each string in a reply."""
 RANGE_ROWS_MIN = 32
@@ -111,11 +111,11 @@ KEEP_EXPIRY = Expiry(-1, False)
 
 
 class _Entry(Record):
-    """State of a key within a batch.
+    """State of one key as a batch of Redis commands sees it.
 
-    For a string, `value` is its new value, or None if the stored value is unchanged. For a
-    container, `value` is its ID or its packed rows. `expiry` is `KEEP_EXPIRY` while the key keeps
-    the lease with which it is stored.
+    For a string, `value` is its new value, or None if the stored value is unchanged. For a hash,
+    list or other container, `value` is its ID or its packed rows. `expiry` is `KEEP_EXPIRY` while
+    the key keeps the lease with which it is stored.
     """
 
     kind: int
@@ -217,7 +217,7 @@ class Container:
         return True
 
     def rank(self, row: bytes) -> int:
-        """Return the number of rows that are less than this one."""
+        """Return the number of this container's rows that sort before `row`."""
         return self._current().count(self._id, self._id + row)
 
     def rows(
@@ -277,7 +277,8 @@ class Container:
         )
 
     def edge(self, *, last: bool) -> bytes | None:
-        """Return the first or the last row, or None if there is none."""
+        """Return the container's last row if `last` is true, and otherwise its first. Return None
+        if it is empty."""
         table, container = self._current(), self._id
         key = table.key_before(end_of_rows(container)) if last else _first_key(table, container)
         return key[ID_BYTES:] if key and key.startswith(container) else None
@@ -452,7 +453,8 @@ class Keyspace:
         self.database, self.prefix = database, key_prefix(database)
 
     def keys(self, pattern: bytes) -> list[bytes]:
-        """Return the keys that match a glob, in order."""
+        """Return the keys of the selected database that match a glob pattern, in order. Raises
+        CommandError in a sharded store."""
         if self.slot != ANY_SLOT:
             raise CommandError("ERR a script cannot list the keys of a sharded store")
         found: list[bytes] = []
@@ -557,7 +559,8 @@ class Keyspace:
         self._count_written(len(value) - freed)
 
     def table_of(self, container: bytes) -> OrderedHashTable:
-        """Return the table that has the rows of a container."""
+        """Return the table that holds the rows of the container with this ID: the batch's own table
+        if the batch has created or unpacked the container, and otherwise the shard's."""
         return self._draft_table if container in self._drafts else self._table
 
     def _new_draft(self, size: int) -> bytes:
@@ -648,14 +651,16 @@ class Keyspace:
     # --- for the executor -------------------------------------------------------------------------
 
     def begin(self, database: int, slot: int) -> None:
-        """Begin a transaction, whose keys must be in `slot`."""
+        """Begin a transaction in a database. All its keys must be in the hash slot `slot`, unless
+        that is `ANY_SLOT` or `NO_SLOT`."""
         self.select(database)
         self.slot, self._touched = slot, None
         self._guards_before, self._rows_before = len(self.guards), len(self._row_undo)
         self._size_before, self._rows_read, self._bytes_read = self.size, 0, 0
 
     def end_command(self) -> None:
-        """Delete the containers that a command has left empty."""
+        """Finish a Redis command by deleting the hashes, lists and other containers that it has
+        left empty."""
         self._touched = None
         while self._shrunk:
             name = self._shrunk.pop()
@@ -689,7 +694,8 @@ class Keyspace:
         self._touched = None
 
     def written_since(self, savepoint: tuple[int, ...]) -> list[bytes]:
-        """Return the names of the keys that were written since a savepoint, in that order."""
+        """Return the names of the keys that were written since a savepoint, in the order of the
+        writes."""
         return [name for name, _ in self._key_undo[savepoint[0] :]]
 
     def kind_of_name(self, name: bytes) -> int | None:

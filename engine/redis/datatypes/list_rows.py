@@ -18,7 +18,7 @@ _FIRST_PAGE_ROWS, _PAGE_ROWS_MAX = 16, 1 << 16
 
 
 def push(elements: Container, values: Sequence[bytes], *, right: bool) -> None:
-    """Add values to one end, one after the other."""
+    """Add values to the right or left end of a list, one after the other."""
     edge = elements.edge(last=right)
     position = FIRST_POSITION if edge is None else int.from_bytes(edge[:POSITION_BYTES])
     step = POSITION_STEP if right else -POSITION_STEP

@@ -242,7 +242,7 @@ def _parse_lpos_options(options: Args) -> tuple[int, int | None, int]:
 
 
 def _blocking(name: str, arity: int, flags: str, run: CommandFunction, last_key: int) -> Command:
-    """Return a command whose last argument is a timeout."""
+    """Return the table entry for a blocking list command whose last argument is a timeout."""
     return Command(name, arity, flags, 1, last_key, 1, run, find_timeout=timeout_at(-1))
 
 

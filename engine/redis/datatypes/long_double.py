@@ -15,7 +15,7 @@ FLOAT = re.compile(
     rb"|(?P<decimal>[0-9]++(?:\.[0-9]*+)?|\.[0-9]++)(?:e(?P<tens>[+-]?[0-9]++))?)",
     re.IGNORECASE,
 )
-"""Notations of C's `strtod`, without NaN."""
+"""Regular expression for the numbers that C's `strtod` accepts, except NaN."""
 _TEXT_BYTES_MAX = 5119
 _MANTISSA_BITS, _LEAST_BIT = 64, -16445
 _OVERFLOW = 1 << 16384
@@ -51,7 +51,7 @@ def parse_long_double(text: bytes, error: str) -> Fraction | None:
 
 
 def round_long_double(number: Fraction) -> Fraction:
-    """Round to the nearest number that the mantissa can hold, and a tie to the even one."""
+    """Round a number to the nearest `long double`. A tie goes to the one with an even mantissa."""
     numerator, denominator = abs(number.numerator), number.denominator
     bits = numerator.bit_length() - denominator.bit_length()
     if numerator << max(-bits, 0) >= denominator << max(bits, 0):  # abs(number) >= 2**bits
@@ -61,7 +61,8 @@ def round_long_double(number: Fraction) -> Fraction:
 
 
 def add_long_doubles(old: Fraction | None, by: Fraction | None) -> bytes:
-    """Return the sum with at most 17 decimals and no exponent. Raises CommandError."""
+    """Add two `long double` numbers, and return the sum as text with at most 17 decimals and no
+    exponent. None stands for infinity. Raises CommandError if an operand or the sum is infinite."""
     if old is None or by is None or abs(total := round_long_double(old + by)) >= _OVERFLOW:
         raise CommandError("ERR increment would produce NaN or Infinity")
     scaled = round(total * 10**_DECIMALS)

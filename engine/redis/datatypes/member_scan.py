@@ -40,7 +40,8 @@ _CURSOR = re.compile(rb"[+-]?0*([0-9]{1,20})|")
 
 
 def parse_cursor(text: bytes) -> int:
-    """Return a cursor. Raises CommandError."""
+    """Parse the cursor argument of a scan command. Raises CommandError unless it is an integer that
+    fits into 64 bits."""
     match = _CURSOR.fullmatch(text)
     if match is None or (cursor := int(match[1] or 0)) >> 64:
         raise CommandError("ERR invalid cursor")
@@ -48,7 +49,8 @@ def parse_cursor(text: bytes) -> int:
 
 
 def parse_scan_options(options: Args) -> tuple[bytes, int]:
-    """Return the pattern and the count among the words after a cursor. Raises CommandError."""
+    """Parse the options that follow the cursor of HSCAN, SSCAN or ZSCAN, and return the values of
+    MATCH and COUNT. Raises CommandError."""
     pattern, count = b"*", 10
     for index in range(0, len(options), 2):
         option = options[index].upper()
@@ -111,7 +113,8 @@ def _page_rows(count: int, restarts: int) -> int:
 
 
 def _find(container: Container, ranks: range, rank: int, reach: int, checksum: int) -> int | None:
-    """Return the rank of the row with this checksum, looking near `rank` first."""
+    """Find the row at which a scan continues, by its `checksum`, within `reach` positions of its
+    former position `rank`. Return its current position, or None if it is not found."""
     for distance in (0, 16, 256, reach):
         low, high = max(rank - distance, ranks.start), min(rank + distance + 1, ranks.stop)
         for found, row in enumerate(container.rows(low, high), low):

@@ -77,7 +77,8 @@ def compile_glob(pattern: bytes) -> re.Pattern[bytes]:
 
 
 def _parse_character_class(pattern: bytes, index: int) -> tuple[bytes, int]:
-    """Return the regular expression of a character class, and the position behind it."""
+    """Translate a glob's character class, such as `[a-z]`, whose content begins at `index`. Return
+    its regular expression, and the position after the closing bracket."""
     inverted = pattern[index : index + 1] == b"^"
     if inverted:
         index += 1

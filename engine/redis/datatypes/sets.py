@@ -1,4 +1,4 @@
-"""Commands for sets. Members are in the order of their bytes."""
+"""Commands for sets. The members of a set are kept sorted by their bytes."""
 
 from __future__ import annotations
 

@@ -35,7 +35,8 @@ class _Source:
             self.size = len(container) if container.kind == SET else member_count(container)
 
     def members(self) -> Iterator[tuple[bytes, float]]:
-        """Yield the members with their weighted scores; 0 where those would be NaN."""
+        """Yield each member with its score multiplied by the weight. A product that would be NaN
+        becomes 0."""
         if (container := self._container) is None:
             return
         for first in range(0, self.size, _PAGE_ROWS):

@@ -117,8 +117,9 @@ def parse_score_range(low: bytes, high: bytes) -> FindRanks:
 
 
 def parse_lex_range(low: bytes, high: bytes) -> FindRanks:
-    """Parse the bounds of BYLEX. The range is in the order of the members even if their scores
-    differ, for which Redis does not define a result."""
+    """Parse the bounds of BYLEX, and return a function that finds this range in a sorted set. The
+    range follows the order of the members' names even if their scores differ; Redis defines no
+    result for that case."""
     return _between(_member_row(low, is_end=False), _member_row(high, is_end=True))
 
 

@@ -1,4 +1,5 @@
-"""Commands for the members of a sorted set. `COMMANDS` includes ranges and set operations."""
+"""Commands for the members of a sorted set. `COMMANDS` also lists those of `sorted_set_ranges` and
+`sorted_set_algebra`."""
 
 from __future__ import annotations
 
@@ -80,7 +81,8 @@ def _check_add_options(options: frozenset[bytes], pair_count: int) -> None:
 
 
 def _new_score(options: frozenset[bytes], packed: bytes | None, score: float) -> float | None:
-    """Return the score that a member gets, or None if the options leave it alone."""
+    """Return the score that ZADD gives a member, or None if an option such as NX or GT forbids the
+    change. `packed` is the member's current score, None for a new member."""
     if packed is None:
         return None if b"XX" in options else score
     if b"NX" in options:
@@ -159,7 +161,8 @@ def zscan(space: Keyspace, args: Args) -> Reply:
 
 
 def _take(space: Keyspace, key: bytes, highest: bool, count: int) -> list[tuple[bytes, float]]:
-    """Remove and return up to `count` members from one end."""
+    """Remove up to `count` members with the highest or the lowest scores from a sorted set, and
+    return them with their scores."""
     if (zset := space.container(key, SORTED_SET)) is None:
         return []
     end = len(zset)

@@ -140,7 +140,9 @@ def _deliver_new(group: Group, options: ReadOptions, now: int) -> Iterator[tuple
 def _deliver_again(
     group: Group, consumer: bytes, after: bytes, now: int
 ) -> Iterator[tuple[bytes, bytes | None]]:
-    """Yield the pending entries of a consumer after an ID; a deleted one has no fields."""
+    """Yield (ID, packed fields) for each entry after the ID `after` that a consumer has not
+    acknowledged, and record it as delivered again. For an entry that was deleted from the stream,
+    the fields are None and nothing is recorded."""
     for old in group.scan_pending(after + b"\0", consumer=consumer):
         if (fields := group.stream.get(old.row)) is not None:
             group.set_pending(Pending(old.row, now, old.deliveries + 1, consumer), old)
@@ -292,7 +294,8 @@ def xautoclaim(space: Keyspace, args: Args) -> Reply:
 
 
 def _parse_autoclaim(options: Args) -> tuple[int, bool]:
-    """Return COUNT, and whether JUSTID is given. Raises CommandError."""
+    """Parse the options of XAUTOCLAIM. Return COUNT, and whether JUSTID is given. Raises
+    CommandError."""
     count, just_id, words, invalid = _AUTOCLAIM_COUNT, False, iter(options), "ERR COUNT must be > 0"
     for word in words:
         if word.upper() == b"COUNT" and (text := next(words, None)) is not None:

@@ -56,7 +56,8 @@ def named_group(stream: Container, args: Args) -> Group:
 
 
 def _parse_options(args: Args, *, creates: bool) -> tuple[bool, int]:
-    """Return whether MKSTREAM is given, and ENTRIESREAD. Raises CommandError."""
+    """Parse the options of XGROUP CREATE (`creates`) or XGROUP SETID. Return whether MKSTREAM is
+    given, and the value of ENTRIESREAD. Raises CommandError."""
     makes_stream, read_count, words = False, UNKNOWN_READ_COUNT, iter(args[5:])
     for word in words:
         if creates and word.upper() == b"MKSTREAM":

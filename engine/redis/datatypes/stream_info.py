@@ -98,7 +98,8 @@ def stream_(space: Keyspace, args: Args) -> Reply:
 
 
 def _parse_full(args: Args) -> int:
-    """Return the limit of each list in the reply to XINFO STREAM FULL. Raises CommandError."""
+    """Parse the options of XINFO STREAM FULL, and return the maximal number of items in each list
+    of its reply. Raises CommandError."""
     options = [word.upper() for word in args[3:5]]
     if (len(args), options) not in ((4, [b"FULL"]), (6, [b"FULL", b"COUNT"])):
         raise subcommand_syntax_error(args)

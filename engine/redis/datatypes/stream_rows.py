@@ -85,7 +85,8 @@ def entry_count(stream: Container) -> int:
 
 
 def entry_rank(stream: Container, entry_id: int) -> int:
-    """Return the rank of the first entry with at least this ID, or the rank after the last one."""
+    """Return the position of a stream's first entry whose ID is at least `entry_id`. If there is
+    none, return the position after the last entry."""
     return stream.rank(CONSUMER_ROWS if entry_id > ID_MAX else row_of(entry_id))
 
 

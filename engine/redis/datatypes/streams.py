@@ -52,8 +52,9 @@ class _Trimming(Record):
 
 
 def _parse_options(args: Args, *, adds: bool) -> tuple[_Trimming | None, bool, int]:
-    """Return the trimming that XADD or XTRIM asks for, whether a stream may be created, and the
-    position of the word after the options. Raises CommandError."""
+    """Parse the options of XADD (`adds`) or XTRIM. Return the trimming options, whether a missing
+    stream may be created, and the index of the first argument after the options. Raises
+    CommandError."""
     strategy, threshold, limit, is_approximate, creates, index = None, 0, None, False, True, 2
     while index < len(args):
         option, following = args[index].upper(), len(args) - 1 - index
@@ -243,7 +244,8 @@ class ReadOptions(Record):
 
 
 def parse_read(args: Args) -> ReadOptions:
-    """Return the arguments of XREAD or XREADGROUP before the IDs. Raises CommandError."""
+    """Parse the arguments of XREAD or XREADGROUP, except for the entry IDs at the end. Raises
+    CommandError."""
     has_group, count, timeout, needs_ack, index = args[0].lower() != b"xread", 0, None, True, 1
     names: Args = ()
     while (following := len(args) - 1 - index) >= 0:

@@ -62,8 +62,9 @@ def set_(space: Keyspace, args: Args) -> Reply:
 
 
 def _parse_options(args: Args, groups: dict[str, str]) -> tuple[dict[str, str], bytes]:
-    """Parse options such as those of SET, of which those in one group exclude each other. Returns
-    {group: option}, and the argument of the expiry option or b"". Raises CommandError."""
+    """Parse options such as those of SET. `groups` maps each option to a group of options that
+    exclude each other. Return a map from each group to the option that was given, and the argument
+    of the expiry option, or b"" if there is none. Raises CommandError."""
     options: dict[str, str] = {}
     words = iter(args)
     time: bytes | None = b""

@@ -13,7 +13,8 @@ def subcommand(name: str, arity: int, flags: str, run: CommandFunction) -> Comma
 
 
 def help_command(name: str, text: str) -> Command:
-    """Return the subcommand HELP, with a text about the other subcommands."""
+    """Return the command table entry for the subcommand HELP of the command `name`, which replies
+    with `text`."""
     usage = f"{name.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"
     lines = [usage, *text.splitlines(), "HELP", "    Prints this help."]
     reply = [SimpleString(line) for line in lines]

@@ -1,5 +1,6 @@
-"""Batch of requests to one shard that the leader runs together. It has either only reads, or writes
-whose changes are combined into one write to the log."""
+"""Batch of Redis requests to one shard that the leader runs together. A batch has either only reads
+or only write requests. The changes of all its write requests are combined into one write to the
+log."""
 
 from __future__ import annotations
 
@@ -22,7 +23,8 @@ from engine.redis.executor.waiters import Waiters
 from engine.sansio import Nanos
 
 BATCH_BYTES = 1 << 20
-"""Total size of its changes and replies at which a batch stops accepting further commands."""
+"""Total size of changes and replies at which a batch of Redis commands accepts no further command.
+"""
 
 _pack = msgpack.Packer().pack
 
@@ -161,9 +163,9 @@ class Batch:
         request.has_pops, self._latest[request.session] = bool(pops), request
 
     def _put_back(self, waiters: Waiters, request: Request) -> None:
-        """Put back the elements that the session's previous request has popped, but that the
-        gateway could not write to their clients. The note `PASSED_ON` in `request` says which ones
-        it did write."""
+        """Restore the elements that the session's previous request has popped from lists or sorted
+        sets, but that the gateway could not write to their clients. The field `PASSED_ON` in
+        `request` says which replies the gateway did write."""
         space, session, passed_on = self.space, request.session, request.scripts[PASSED_ON]
         sessions, latest = space.state.sessions, self._latest.get(session)
         if latest is not None:

@@ -42,8 +42,8 @@ gateway has confirmed. Sweeps are counted instead of time, because a leader that
 have read the confirmations yet."""
 
 Pop: TypeAlias = tuple[int, int, Sequence[Words]]
-"""Record of a command or transaction that has popped elements: its position among the frame's
-results, its database, and its commands."""
+"""Record of a command or transaction that has popped elements: (position among the results of its
+request, database, commands)."""
 
 _NOTHING = frozenset({*NULLS, b"*0\r\n"})
 _WITH_POPS = re.compile(rb"\x93\x00[\x91-\x9f\xdc\xdd]")
@@ -53,8 +53,9 @@ _log = ThrottledLog(log_warning)
 
 
 def find_pops(tasks: Sequence[Task], results: Sequence[Result]) -> list[Pop]:
-    """Return (position, database, commands) for each command or transaction among `tasks` that
-    consists only of pops and, judging by its result, may have removed elements."""
+    """Find the commands and transactions among `tasks` that consist only of pop commands such as
+    LPOP, and whose `results` show that they may have removed elements. Return (position, database,
+    commands) for each."""
     pops = []
     for position, result in enumerate(results):
         task = tasks[position]
@@ -173,9 +174,9 @@ class Unconfirmed:
         self._sweeps[session] = 0
 
     def sweep(self) -> Mapping[bytes, int]:
-        """Count one periodic check for each session, and forget those that have been confirmed.
-        Return the sessions that have stayed unconfirmed for `SWEEPS_MAX` checks, each with its last
-        sequence number, the newest first."""
+        """Do a periodic check for popped elements whose delivery no gateway has confirmed. Forget
+        the sessions that have confirmed theirs. Return those that have stayed unconfirmed for
+        `SWEEPS_MAX` checks, each with its last sequence number, the newest first."""
         rows, silent = self.machine.sessions.rows, {}
         for session, sweeps in reversed(list(self._sweeps.items())):
             self._sweeps[session] = sweeps + 1

@@ -138,9 +138,9 @@ class Executor:
         return [self.lua.kill_script()]
 
     def _answer_again(self, read: Request, now: Nanos) -> None:
-        """Handle a resent copy of a slow read that has been answered already. A copy that arrives
-        right after the answer was sent while the read ran, and is ignored. A later one gets the
-        answer again."""
+        """Handle a resent copy of a slow read that has been answered already. If the copy arrives
+        right after the answer, ignore it: the gateway sent it while the read was still running. If
+        it arrives later, send the answer again."""
         if now - read.renewed_at > SLOW_READ:
             read.renewed_at = now
             self._answer([read])
@@ -195,8 +195,9 @@ class Executor:
     # --- the event loop ---------------------------------------------------------------------------
 
     def step(self, now: Nanos) -> list[RaftEvent]:
-        """Continue the batches that wait for Lua scripts, and do the periodic checks. If reads are
-        waiting, return the ReadIndex request that confirms them."""
+        """Do the executor's work for one iteration of the event loop, if this replica leads. Send
+        published messages, do the periodic checks, and continue the queued and running batches. If
+        reads await confirmation and no ReadIndex request is in progress, return one for them."""
         self.wake_at = NEVER
         if self._check_leadership():
             return []
@@ -442,7 +443,7 @@ class Executor:
         self._handler.reply_rejected(_origins(requests), reason, leader, unknown=unknown)
 
     def _fail(self, queue: ShardQueue, batch: Batch, result: Sequence[object]) -> None:
-        """Answer the requests of a batch that the store will never accept."""
+        """Send an error to the requests of a batch whose changes the store will never accept."""
         failed, batch.taken, queue.shortages = batch.taken, [], {}
         for request in failed:
             request.answer = msgpack.packb(result)

@@ -61,7 +61,8 @@ PENDING = 126
 CONFIRMS, PASSED_ON, REPORTED = b"confirms", b"passed on", b"reported"
 COUNTS_SUBSCRIBERS = b"counts subscribers"
 ABANDONED_AFTER: Nanos = 3 * SECOND
-"""Time after which the executor forgets a frame that the gateway has not repeated."""
+"""Time after which the executor drops a gateway's blocking command or its subscriber counts, if the
+gateway has stopped renewing them."""
 
 Words: TypeAlias = Sequence[bytes]
 Task: TypeAlias = tuple[int, bool, int, Sequence[Words], Sequence[tuple[int, bytes, int]] | None]
@@ -121,7 +122,8 @@ class Request:
 
 
 def unpack_request(link: Link, frame: bytes, now: Nanos) -> Request | None:
-    """Decode a frame, or return None if it is malformed. Its tasks are checked as they run."""
+    """Decode a gateway's request frame, or return None if it is malformed. The Redis commands in it
+    are checked only when they run."""
     try:
         fields = msgpack.unpackb(frame, use_list=False, raw=True, max_ext_len=0)
     except UNPACK_ERRORS:

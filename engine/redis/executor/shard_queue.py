@@ -46,13 +46,14 @@ class ShardQueue:
         """True if the last batch has to run again, because another write changed a key that it had
         read."""
         self.shortages: dict[str, Shortage] = {}
-        """Remaining room for "space" or "leases", after the store has refused a batch for lack of
-        it. When the batch runs again, only the commands that exceed this room fail."""
+        """Bytes ("space") or leases ("leases") that the store can still take, recorded after it has
+        refused a batch for needing more. When the batch runs again, only the commands that exceed
+        these amounts fail."""
         self.held: list[tuple[Link, bytes]] = []
         """Writes of native clients to this shard that are held back, so that a batch that had a
         conflict can finish without another."""
         self._known: dict[tuple[bytes, int], Request] = {}
-        """Unanswered writes by session and sequence."""
+        """Write requests that have not been answered yet, by session and sequence number."""
         self._tickets = 0
 
     @property
@@ -97,8 +98,9 @@ class ShardQueue:
         return known
 
     def add_own(self, request: Request) -> None:
-        """Queue a request that the leader has created on behalf of a silent gateway, unless the
-        gateway has sent one with the same session and sequence number."""
+        """Queue a request that the leader has created to put back popped elements that a gateway
+        never confirmed. Skip it if that gateway has meanwhile sent one with the same session and
+        sequence number."""
         if (request.session, request.sequence) not in self._known:
             self.add(request)
 

@@ -1,8 +1,6 @@
-"""Execution of tasks on a keyspace. A task is a single Redis command, a MULTI transaction or a
-script (see `requests`).
-
-Each task runs as a generator, which yields while it waits for the Lua process.
-"""
+"""Execution of single Redis commands, MULTI transactions and scripts on a `Keyspace`. Each of these
+is called a *task* (see `requests`), and runs as a generator that yields while it waits for the Lua
+process."""
 
 from __future__ import annotations
 
@@ -65,8 +63,8 @@ class TaskRunner:
         self._count_subscribers, self._describe = count_subscribers, describe
         space.reply_room = TASK_BYTES_MAX
         self.size = 0
-        """Bytes that this batch's log entry needs in addition to its changes: the replies, and the
-        revision checks that failed tasks leave behind."""
+        """Bytes that this batch's log entry needs in addition to its changes: for the replies, and
+        for the revision checks on the keys that failed commands have read."""
 
     def run(
         self, task: Task, scripts: Scripts, kind: int, awaited: Args = ()
@@ -171,7 +169,8 @@ class TaskRunner:
             space.select(database)
 
     def _serve_script(self, args: Args, resp3: bool, is_read_only: bool) -> bytes:
-        """Return the encoded reply to `redis.call`."""
+        """Run a command that a Lua script has issued with `redis.call`, and return its encoded
+        reply."""
         reply: Reply
         try:
             command = look_up(args)

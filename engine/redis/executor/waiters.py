@@ -1,9 +1,8 @@
 """Blocking commands that wait for keys of one shard, in the order of their arrival.
 
-A push and the blocked pop that it wakes are committed in the same log entry.
-
-If a client's previous blocking command got an element, its next one is first tried as an ordinary
-write. If that finds nothing, it joins the waiting line one log entry later.
+A push and the blocked pop that it wakes are committed in the same log entry. If a client's previous
+blocking command got an element, its next one is first tried as an ordinary write, without blocking.
+If that attempt finds nothing, the command starts to wait one log entry later.
 """
 
 from __future__ import annotations
@@ -15,8 +14,8 @@ from engine.redis.executor.requests import Request
 
 
 class Waiters:
-    """Blocked requests of one shard, by the keys that they wait for. `ready` has the keys that were
-    written since, whose requests should be tried again."""
+    """Blocked requests of one shard, by the keys that they wait for. `ready` has the awaited keys
+    that have been written, so that their requests should be tried again."""
 
     def __init__(self) -> None:
         self._by_name: dict[bytes, dict[Request, None]] = {}

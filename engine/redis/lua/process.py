@@ -118,7 +118,7 @@ class LuaProcess:
         self.is_busy = False
         self.wait_until: Nanos = 0
         """Time at which `run` stops waiting for the Lua process and yields to the event loop. The
-        caller sets it before each step of `run`."""
+        caller sets it each time before it resumes that generator."""
         self._started_at: Nanos = 0
         self._error = ""
         """Error reply that says why the replica has killed the Lua process; "" if it has not."""
@@ -142,7 +142,8 @@ class LuaProcess:
 
     @property
     def can_continue(self) -> bool:
-        """Return whether another step of `run` would make progress."""
+        """Return whether resuming the generator `run` would make progress, instead of only waiting
+        for the Lua process."""
         if not self.is_busy or self._child is None or not self._child.has_turn:
             return True
         return self._child.pipe.is_ready() or monotonic_ns() >= self._started_at + TIMEOUT

@@ -91,9 +91,12 @@ class Sandbox:
         self._compiled.clear()
 
     def run(self, call: LuaCall, may_assume: bool) -> bytes:
-        """Return the encoded reply to EVAL, one of its variants, or SCRIPT LOAD.
+        """Compile a script if necessary, run it, and return the encoded reply. For SCRIPT LOAD,
+        only compile it. With `may_assume`, the script need not wait for the replies to commands
+        such as SET.
 
-        Raises CommandError if the script is invalid, ScriptAbortedError, and what `ask` raises.
+        Raises CommandError if the script is invalid, and ScriptAbortedError if it is aborted.
+        Exceptions of the callback `ask` propagate.
         """
         if self._runtime.get_memory_used() > GARBAGE_MAX:
             self._start_interpreter()
@@ -180,7 +183,9 @@ class Sandbox:
 
 
 def _replies_ok(words: tuple[bytes, ...]) -> bool:
-    """Return whether a command is short, and very likely to reply OK."""
+    """Return whether a script may assume that a command replies OK, instead of waiting for the
+    reply. The command must be short, and one that very rarely replies anything else, such as a
+    plain SET."""
     name = words[0].lower()
     is_plain_set = name == b"set" and len(words) in (3, 5)  # with an expiry, but without NX
     return (is_plain_set or name in ALWAYS_OK) and sum(map(len, words)) <= ASSUMED_BYTES_MAX
@@ -208,7 +213,9 @@ def _split_shebang(text: bytes) -> tuple[set[bytes] | None, bytes]:
 
 
 def _is_read_only(name: str, flags: set[bytes] | None) -> bool:
-    """Return whether a script may not write. Raises CommandError if command and flags disagree."""
+    """Return whether a script is read-only, because it was called with EVAL_RO or EVALSHA_RO, or
+    its `#!lua` line has the flag `no-writes`. Raises CommandError if one of those two commands
+    calls a script whose `#!lua` line lacks that flag."""
     if flags is None:
         return name.endswith("_ro")
     if name.endswith("_ro") and b"no-writes" not in flags:

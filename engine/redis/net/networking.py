@@ -88,7 +88,8 @@ class Client:
         """True while a command that is not on the compiled fast path is being executed. Further
         commands of the connection wait for it."""
         self.pipeline: Pipeline | None = None
-        """Commands for the executor that are being collected or executed."""
+        """Commands of this connection that are sent to the leaders together, while they are being
+        collected or await their replies; otherwise None."""
         self.deferred: list[bytes] | None = None
         """Command that was postponed until the connection's earlier commands are answered."""
         self.was_served = False
@@ -99,14 +100,14 @@ class Client:
         """The channels and the patterns that the client is subscribed to, as two ordered sets."""
         self.holds: Int64 = 0
         """Number of this client's subscription changes that the group leaders have not recorded
-        yet. Its replies are held back until this is 0, so that a PUBLISH that follows the
-        confirmation counts this subscriber correctly."""
+        yet. Its replies are held back until this is 0. So once the client has the reply to its
+        SUBSCRIBE, any PUBLISH counts it as a subscriber."""
         self.close_after_reply = False
         """True if the connection is no longer read from, and is to be closed once all replies are
         sent."""
         self.postponed_batch: CommandBatch | None = None
-        """Fast-path commands whose responses did not fit one frame: requested again once the client
-        has read more replies."""
+        """Fast-path commands, such as GET, whose responses did not fit into one frame. They are
+        sent to the store again once the client has read more of its replies."""
         self.discard_input = False
         """True if commands that were received but not yet executed are to be dropped, because the
         connection is closing."""
@@ -153,7 +154,8 @@ class Client:
 
     @property
     def blocked(self) -> bool:
-        """Return whether the connection waits for a response or for its client to read."""
+        """Return whether the connection's next command has to wait, either for the store's response
+        to an earlier one, or for the client to read its replies."""
         return self.busy or self.stream.pending_count > 0 or self.output_full
 
     @property
@@ -270,7 +272,8 @@ class RespListener:
         """Do periodic checks, such as closing connections that timed out."""
 
     def _on_other_event(self, fd: int, now: float) -> None:
-        """Handle an event of a socket that is not a client's: a listening socket."""
+        """Handle an event on a socket that belongs to no client. If it is a listening socket,
+        accept its new connections."""
         if fd in self._listening:
             self._accept(self._listening[fd], now)
 
@@ -412,7 +415,8 @@ class RespListener:
 
 
 def _clients_max() -> int:
-    """Return the number of connections that the limit of open files allows, after raising it."""
+    """Raise this process's limit on open files, and return the number of client connections that
+    the new limit allows, between 16 and 10,000."""
     return max(16, min(10_000, raise_descriptor_limit() - RESERVED_DESCRIPTORS))
 
 

@@ -241,8 +241,8 @@ class TlsRespListener(RespListener):
             self._epoll.modify(fd, mask)
 
     def _abort_handshake(self, fd: int, reason: str) -> None:
-        """Close the connection and count it under `reason`; "" is not counted, for clients that
-        left without sending anything."""
+        """Close a connection during its TLS handshake, and count it as refused for `reason`. An
+        empty `reason`, used for clients that left without sending anything, is not counted."""
         handshake = self._handshakes.pop(fd)
         if reason:
             self.count_refused(reason)

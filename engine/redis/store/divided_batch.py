@@ -41,7 +41,8 @@ class DividedBatch:
         self.responses, self.missing = [b""] * len(batch), len(batch)
 
     def finish(self) -> tuple[list[Any], list[Any], list[tuple[Any, CommandBatch]]]:
-        """Write the replies, and return the result of `CommandBatch.on_response`."""
+        """Write the replies to the batch's commands into the client's output, once all responses
+        have arrived. Return the result of `CommandBatch.on_response`."""
         responses = self.responses
         if self._batch.mode == READ and sum(map(len, responses)) > RESPONSE_BYTES_MAX:
             _truncate(responses)
@@ -100,7 +101,7 @@ class DividedBatches:
             self._answered.append(divided)
 
     def send(self, submit: SubmitToShard) -> None:
-        """Send all requests."""
+        """Send the queued fast-path requests to their shards, with one `submit` call per frame."""
         frames = [*self._full, *self._unsent.items()]
         self._full.clear()
         self._unsent.clear()
@@ -108,7 +109,7 @@ class DividedBatches:
             submit(shard, mode, requests, requests.packed)
 
     def take_answered(self) -> Sequence[DividedBatch]:
-        """Return the batches that have all responses."""
+        """Remove and return the batches of commands for which all shards have responded."""
         answered = self._answered[:]
         self._answered.clear()
         return answered
@@ -137,7 +138,7 @@ class _ShardRequests:
         self._size += len(packed)
 
     def on_response(self, raw: bytes) -> None:
-        """Pass the next response to its batch."""
+        """Pass the shard's next response to the batch of the client that made the request."""
         batch, position = self._places[self._received]
         self._received += 1
         batch.responses[position] = raw

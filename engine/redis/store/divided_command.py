@@ -55,8 +55,9 @@ def check_long_command(args: Sequence[bytes], size: int, limit: int) -> None:
 
 
 class DividedCommand(Slot):
-    """Multi-key command (one of `DIVISIBLE`) that runs as several jobs. It adds the jobs to a
-    pipeline, and combines their results into one reply. `find_shard` returns the shard of a key."""
+    """Multi-key command (one of `DIVISIBLE`) that is split into smaller commands, each for keys of
+    one shard. This object adds those to the client's `pipeline`, and combines their results into
+    one reply. `find_shard` returns the shard of a key."""
 
     def __init__(
         self, pipeline: Pipeline, task: Task, is_write: bool, find_shard: Callable[[bytes], int]

@@ -45,13 +45,13 @@ SHARED_TIME: Nanos = SECOND // 4
 it, only the first one is retried, since it conflicts less often alone."""
 _FIRST_LEASE = (2 + int.from_bytes(os.urandom(8)) % ((ALL_SHARDS_LEASE >> 30) - 2)) << 30
 _LEASE_IDS = range(_FIRST_LEASE, _FIRST_LEASE - (1 << 30), -64)
-"""IDs for the leases that this process grants. They descend, because the store gives its own next
-lease the ID after the greatest that it has seen. The gaps between them allow for the first frames
-arriving out of order."""
+"""IDs for the leases that this process grants. They descend, so that they do not collide with the
+store's own IDs, which continue upward from the greatest ID that it has seen. The gaps between them
+keep that true if the first requests arrive out of order."""
 
 _Call = tuple[int, Sequence[commands.Command]] | None
-"""What the steps of a `Fallback` yield: (`READ` or `WRITE`, requests) to call the store, or None to
-wait for the Lua process."""
+"""Value that the generators of a `Fallback` yield: (`READ` or `WRITE`, requests) to send requests
+to the store, or None to wait for the Lua process."""
 
 
 class _FailedError(Exception):
@@ -66,8 +66,9 @@ class _FailedError(Exception):
 class Fallback:
     """Runs commands in the gateway, for a group whose format level is too low for the executor.
 
-    It runs the first of `tasks`, and as many of the following ones as fit into one transaction.
-    `on_done` receives one result per task, with None for those that were not run. It implements
+    Each of `tasks` is a Redis command, a MULTI transaction or a script. The first is run, together
+    with as many of the following ones as fit into one transaction of the store. `on_done` receives
+    one result for each, None for those that were not run. The class implements
     `engine.redis.store.forwarder.Sender`.
     """
 

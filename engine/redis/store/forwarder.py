@@ -75,14 +75,15 @@ class Forwarder:
         self._in_flight: dict[int, InFlightFrame] = {}
         self._unsent: list[InFlightFrame] = []
         self._check_at: Nanos = NEVER
-        """Time at which the next frame has to be sent again, or fails."""
+        """Earliest time at which an unanswered frame has to be resent or times out."""
         self._last_number = _FIRST_NUMBER
         self._known_leader = (NO_NODE, 0)
 
     # --- for senders ------------------------------------------------------------------------------
 
     def route_to(self, shard: int) -> Route:
-        """Return a new route to a shard."""
+        """Return a new `Route` that sends requests for a shard to the group that probably serves
+        it."""
         state = self._connections.state
         return Route(shard, self._connections.own_group if state is None else _holder(state, shard))
 
@@ -168,9 +169,9 @@ class Forwarder:
         self._check_at = min(self._check_at, max(check_at, now + CHECK_PAUSE))
 
     def _extend(self, frame: InFlightFrame, now: Nanos) -> bool:
-        """Extend the deadline of a frame if a long-running command has recently kept a replica
-        busy, and return whether it was extended. Failing the frame would only make its client send
-        that command again."""
+        """Postpone the timeout of a sent frame by a second if a long-running command has recently
+        kept a replica busy, up to `EXTENSIONS_MAX` times. Return whether it was postponed. Failing
+        the frame would only make its client send that command again."""
         is_delayed = frame.target and now < self._replica.busy_at + 2 * SECOND
         if not is_delayed or frame.extensions == EXTENSIONS_MAX:
             return False

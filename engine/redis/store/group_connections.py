@@ -94,7 +94,8 @@ class GroupConnections:
         """Do nothing: the connections to all groups are always open."""
 
     def _update(self, endpoints: Mapping[int, tuple[str, ...]]) -> None:
-        """Use these client endpoints of the groups."""
+        """Record new client endpoints for the groups in `endpoints`, and open and close connections
+        to match."""
         for group, servers in endpoints.items():
             known = self.groups.get(group)
             if servers and (known is None or known.servers != servers):
@@ -181,7 +182,8 @@ class GroupConnections:
         return ""
 
     def on_sender_known(self, member: int, server: str) -> None:
-        """Note the address of a member."""
+        """Record that the Raft member with the ID `member` is at the client endpoint `server`, so
+        that redirects to it can be followed."""
         for cache in self.groups.values():
             if server in cache.servers:
                 cache.addresses[member] = server

@@ -30,7 +30,8 @@ class Route:
         """Number of times that another group was tried because one could not answer."""
 
     def backoff(self) -> Nanos:
-        """Return the delay before requests are sent again after another refusal."""
+        """Count that a group has refused requests for the shard, and return the delay before they
+        are sent again."""
         self.refusals += 1
         return 0 if self.refusals == 1 else REFUSAL_BACKOFF << min(self.refusals, DOUBLINGS_MAX)
 
@@ -62,7 +63,8 @@ class InFlightFrame:
         return False
 
     def first_deadline(self, now: Nanos) -> Nanos:
-        """Return the time at which a new frame fails."""
+        """Return the time at which a frame that is first sent at `now` times out if it gets no
+        response."""
         return now + FRAME_TIMEOUT
 
     def on_unreachable(self, now: Nanos) -> None:
@@ -70,7 +72,8 @@ class InFlightFrame:
         frame's deadline."""
 
     def refresh(self, now: Nanos) -> Nanos:
-        """Bring `frame` up to date before it is sent, and return the time to send it again."""
+        """Return the time at which to resend the frame if it stays unanswered. This is called
+        before each send, so a subclass can also update the bytes in `frame` here."""
         return now + (RENEW_AFTER if self.may_wait else RETRY_AFTER)
 
     def on_response(self, response: bytes, now: Nanos) -> bool:

@@ -1,5 +1,6 @@
-"""Jobs and pipelines in the gateway. A job is a command, transaction or script that is to be run by
-the executor at the leader. A pipeline holds the consecutive jobs of one connection."""
+"""Redis commands on their way from the gateway to the leaders. A `Job` is one command, transaction
+or script that the executor at a leader is to run. A `Pipeline` holds the consecutive jobs of one
+connection."""
 
 from __future__ import annotations
 
@@ -13,7 +14,8 @@ from engine.sansio import Int64, Nanos
 
 JOBS_MAX = 1000
 BYTES_MAX = 1 << 20
-"""Number and size of jobs after which a pipeline takes no further command."""
+"""Limits on a connection's commands that are sent to the leaders together: their number, and their
+total size in bytes."""
 
 _tickets = count()
 
@@ -40,13 +42,15 @@ class Slot:
 
 
 class Job(Slot):
-    """Command, transaction or script (`task`) for the executor of `shard`, about `size` bytes long.
+    """Redis command, transaction or script that the gateway sends to the leader of `shard`. `task`
+    is its form in the request frame, and `size` its approximate size in bytes.
 
     * Its result becomes its reply, unless `on_result` is set and handles the result instead.
     * `timeout` is set for a blocking command: milliseconds, or 0 for no limit.
     * With `is_hopeful`, a blocking command is first sent like an ordinary write, and blocks only if
       that finds nothing.
-    * `client` is set for a pop, whose elements are put back unless that client gets the reply.
+    * `client` is set for a pop command, whose elements are put back unless that client gets the
+      reply.
     """
 
     __slots__ = (
@@ -61,8 +65,8 @@ class Job(Slot):
         self.timeout: int | None = None
 
     def was_passed_on(self) -> bool | None:
-        """Return True if the reply to this pop has been written to the client's socket, False if
-        the connection closed before that, and None if it is still undecided."""
+        """Return True if the reply to this pop command has been written to the client's socket,
+        False if the connection closed before that, and None if neither has happened yet."""
         if 0 < self.end <= self.client.sent_bytes:
             return True
         return False if self.client.is_closed else None
@@ -90,19 +94,20 @@ class Pipeline:
         self.wait: Share | None = None
         """Blocking command in flight."""
         self.pop: Job | None = None
-        """Last job of this pipeline that consists only of pop commands, if there is one."""
+        """Last command or transaction in this pipeline that only pops elements, as LPOP does; None
+        if there is none."""
 
     def add(self, job: Job) -> None:
-        """Add a job to those to be sent. The caller must add the placeholder for its reply to
-        `slots`."""
+        """Queue a command, transaction or script for sending, and close the pipeline if it is now
+        full. The caller must add the placeholder for the reply to `slots`."""
         self.unsent.append(job)
         self.size += job.size
         if self.size >= BYTES_MAX or len(self.unsent) >= JOBS_MAX:
             self.is_closed = True
 
     def add_pop(self, job: Job) -> None:
-        """Mark a job as consisting only of pop commands, so that its elements are put back if the
-        client does not receive the reply."""
+        """Mark a queued command or transaction as one that only pops elements, as LPOP does. The
+        leader then puts the elements back if the client does not receive the reply."""
         job.client, self.pop, self.scripts[CONFIRMS] = self.client, job, b""
 
     def add_reply(self, reply: bytes) -> None:
@@ -114,7 +119,8 @@ class Pipeline:
 
 
 class Share:
-    """Jobs of one pipeline for one shard. They are sent in one frame, and run in their order."""
+    """Those commands of one connection's pipeline that go to the same shard. They are sent in one
+    frame, and run in order."""
 
     __slots__ = ("is_write", "jobs", "pipeline", "size")
 

@@ -19,7 +19,7 @@ from engine.sansio import NEVER, SECOND, Nanos
 
 LINGER: Nanos = 60 * SECOND
 """Time for which the gateway keeps polling for published messages after its last subscriber has
-left. Some programs subscribe anew for each job."""
+left. Some programs unsubscribe and subscribe again all the time."""
 _LATEST, _EARLIEST = 0, 1
 
 

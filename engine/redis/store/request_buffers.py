@@ -1,4 +1,5 @@
-"""Creation and limits of the buffers that collect a gateway's native requests into frames."""
+"""Creation and limits of the buffers that collect a gateway's key/value requests, such as those for
+GET and SET, into frames for the store."""
 
 from __future__ import annotations
 
@@ -22,7 +23,7 @@ def idle_seconds(session_timeout: Nanos) -> float:
 
 
 def new_request_buffer() -> RequestBuffer:
-    """Return an empty buffer."""
+    """Return an empty buffer that collects key/value requests into frames for the store."""
     return RequestBuffer(
         encode_store_error, os.urandom, FRAME_REQUESTS_MAX, FRAME_BYTES, SESSION_IDLE_SECONDS
     )

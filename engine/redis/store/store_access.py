@@ -53,9 +53,9 @@ class StoreAccess:
     """Sends the requests of a gateway to the store.
 
     `on_batch_done` receives the responses to fast-path commands such as GET and SET, which
-    `engine.kernels.resp` puts into `buffer`. `on_returned` is called with a pipeline once none of
-    its jobs is in flight any more. If `nodes` is set, clients are redirected with MOVED to the
-    nodes that serve their keys.
+    `engine.kernels.resp` puts into `buffer`. Other commands are sent as a connection's `Pipeline`,
+    and `on_returned` is called with it once none of them is in flight any more. If `nodes` is set,
+    clients are redirected with MOVED to the nodes that serve their keys.
     """
 
     def __init__(
@@ -85,7 +85,8 @@ class StoreAccess:
     # --- event loop -------------------------------------------------------------------------------
 
     def next_wakeup(self, now: Nanos) -> Nanos:
-        """Return the time of the next iteration if nothing arrives."""
+        """Return the time at which the event loop must call `send_due` again, even if nothing
+        arrives."""
         if self.is_sharded and self._plain.has_work:
             return 0
         wake_at = self.forwarder.next_wakeup(now)
@@ -200,8 +201,8 @@ class StoreAccess:
         return part
 
     def scanned_parts(self) -> Sequence[StorePart]:
-        """Return the shards that commands such as SCAN and FLUSHDB cover: all shards, except in
-        cluster mode those that other nodes serve."""
+        """Return the shards that commands such as SCAN and FLUSHDB cover. These are all shards, but
+        in cluster mode only those for which no master in another group is known."""
         nodes, shards = self.nodes, range(self._shard_count) or (UNSHARDED,)
         return [self.part(one) for one in shards if nodes is None or nodes.owner_of(one) is None]
 
@@ -221,7 +222,7 @@ class StoreAccess:
         return any(sender.sessions.owes_confirmations for sender in self._senders.values())
 
     def send_jobs(self, pipeline: Pipeline) -> None:
-        """Send the unsent jobs of a pipeline."""
+        """Queue the unsent commands of a connection's pipeline for the leaders of their shards."""
         shares: dict[int, Share] = {}
         job: Job
         for job in pipeline.unsent:
@@ -270,8 +271,9 @@ class StoreAccess:
         """Return the result of a blocking command, or None if the command must be sent again to
         keep waiting.
 
-        It keeps waiting through a time without a leader, unless it may have made a change that will
-        not be undone automatically.
+        The command also keeps waiting while there is no leader, until its own timeout. The
+        exception is a write that may have taken effect and, unlike a pop, would not be undone
+        automatically.
         """
         is_hopeful, job.is_hopeful = job.is_hopeful, False
         pipeline.client.was_served = result not in NULLS and result not in OUTAGES
@@ -285,7 +287,10 @@ class StoreAccess:
         return encode_reply(NULL_ARRAY, job.task[1]) if is_over else None
 
     def _unless_repeated(self, pipeline: Pipeline, job: Job, result: Result) -> Result:
-        """Return the result of a job, or None if it has to be sent again."""
+        """Return the result of a command, transaction or script, or None if it must be sent again.
+        That happens if the leader has not run it, or if it has used an undeclared key and must go
+        to that key's shard. A non-blocking command that has not been run within `WAIT_MAX` gets a
+        BUSY error."""
         if isinstance(result, dict):
             try:
                 job.shard, slot = self.locate(0, [result["key"]])

@@ -181,7 +181,7 @@ class StorePart:
                     self.add_batch(batch, now)
 
     def add_batch(self, batch: CommandBatch, now: Nanos) -> None:
-        """Send these requests in a frame of their own."""
+        """Send a batch of key/value requests to the shard, in a frame of its own."""
         self._in_flight[batch.mode] += 1
         self.forwarder.add(_BatchFrame(self, batch), now)
 
@@ -194,7 +194,8 @@ class StorePart:
 
 
 def _is_truncated(request: commands.Command, response: Sequence[Any]) -> bool:
-    """Return whether a response was cut because the others in its frame left no space for it."""
+    """Return whether the response to a read is incomplete, because the other responses in its frame
+    left no space for it."""
     if response[0] != OK:
         return bool(response[0] == TOO_LARGE)
     return request[0] == RANGE and response[2] and not response[4]

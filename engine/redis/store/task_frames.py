@@ -88,8 +88,8 @@ class TaskFrame(InFlightFrame):
         self.deadline = min(self.deadline, now + FRAME_TIMEOUT)
 
     def set_notes(self, notes: Scripts) -> None:
-        """Replace the optional fields (notes, such as `REPORTED`) of a frame that has no commands.
-        They are used from its next send on."""
+        """Replace the optional fields, such as `REPORTED`, of a frame that carries no Redis
+        commands. The new values apply from the next time that the frame is sent."""
         self.frame = pack_request(self.number, self.kind, *self.session, (), notes)
 
     def _rewrite(self, kind: int, tasks: Sequence[Task]) -> None:
@@ -135,5 +135,6 @@ class TaskFrame(InFlightFrame):
 
     @property
     def results(self) -> Sequence[Any] | None:
-        """Return the results of a frame that was answered with OK."""
+        """Return the list of results in the leader's answer; None if there is no answer yet, or if
+        it reports a failure."""
         return self.answer[1] if self.answer and self.answer[0] == OK else None

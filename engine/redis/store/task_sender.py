@@ -1,4 +1,5 @@
-"""Sending of jobs from a gateway to the executor at the leader of one shard.
+"""Sending of Redis commands, transactions and scripts (*jobs*) from a gateway to the executor at
+the leader of one shard.
 
 At most one frame of writes and one of reads are in flight, each with the jobs of many clients,
 while the next jobs accumulate. So a frame needs only one session, however many commands it has. A
@@ -42,21 +43,22 @@ LEVEL_PAUSE: Nanos = SECOND // 50
 TASKS_MAX = 1 << 14
 
 ShareCallback = Callable[[Share, Sequence[Result]], None]
-"""Callback that receives the jobs that one connection has sent to one shard (a `Share`), and one
-result for each of them."""
+"""Callback that receives the commands that one connection has sent to one shard (a `Share`), and
+one result for each of them."""
 
 
 class _Lane:
-    """Queue of the jobs that wait for the next frame to a shard. There is one for reads and one for
-    writes."""
+    """Queue of the Redis commands that wait for the next frame to a shard. Each shard has one such
+    queue for reads and one for writes."""
 
     def __init__(self, kind: int) -> None:
         self.kind, self.batching = kind, AdaptiveBatching()
         self.shares: list[Share] = []
         self.is_busy = False
         self.tasks_max = TASKS_MAX
-        """Maximal number of jobs in the next frame. It adapts to how many the leader ran last time,
-        since jobs beyond what fits into its batch would be sent in vain."""
+        """Maximal number of commands, transactions and scripts in the next frame. It adapts to how
+        many the leader ran last time, since any that do not fit into the leader's batch would be
+        sent in vain."""
 
     def due_at(self, now: Nanos) -> Nanos:
         if self.is_busy or not self.shares:
@@ -64,8 +66,9 @@ class _Lane:
         return now if self.batching.should_send(len(self.shares), now) else self.batching.deadline
 
     def take(self) -> list[Share]:
-        """Remove and return the jobs for the next frame, grouped by connection, the oldest first,
-        up to `BYTES_MAX`."""
+        """Remove and return the Redis commands for the next frame, grouped by connection, the
+        oldest first. The first connection's commands are always taken, and further ones up to a
+        total of `BYTES_MAX` bytes."""
         self.shares.sort(key=attrgetter("pipeline.ticket"))
         count, size = 1, self.shares[0].size
         while count < len(self.shares) and (size := size + self.shares[count].size) <= BYTES_MAX:
@@ -75,8 +78,9 @@ class _Lane:
 
 
 class TaskSender:
-    """Collects a gateway's jobs for one shard, and sends them in frames to the executor at its
-    leader. It implements `engine.redis.store.forwarder.Sender`."""
+    """Collects a gateway's Redis commands, transactions and scripts for one shard, and sends them
+    in frames to the executor at the shard's leader. It implements
+    `engine.redis.store.forwarder.Sender`."""
 
     def __init__(self, part: StorePart, lua: LuaProcess, on_done: ShareCallback) -> None:
         self._part, self._forwarder, self._lua, self._on_done = part, part.forwarder, lua, on_done
@@ -89,7 +93,8 @@ class TaskSender:
         """True after a frame has gone unanswered, until a probe of the shard gets a response."""
 
     def add(self, share: Share) -> None:
-        """Send jobs with the next frame."""
+        """Queue one connection's commands for the next frame of reads or writes to this shard. A
+        blocking command gets a frame of its own."""
         if share is share.pipeline.wait:
             self._blocking.append(share)
         else:
@@ -241,14 +246,15 @@ class TaskSender:
 
 
 def _timeout_at(share: Share) -> Nanos:
-    """Return the time at which a blocking command has waited long enough."""
+    """Return the time at which a blocking command's own timeout ends; `NEVER` if it waits without a
+    limit."""
     timeout = share.jobs[0].timeout
     return min(share.pipeline.started_at + timeout * 1_000_000, NEVER) if timeout else NEVER
 
 
 def _contents(shares: list[Share]) -> tuple[list[Task], dict[bytes, bytes]]:
-    """Return what a frame carries for these jobs: the list of their tasks, and their script texts
-    by digest."""
+    """Return the contents of a request frame for `shares`: the list of their commands, transactions
+    and scripts, and the texts of those scripts by digest."""
     scripts: dict[bytes, bytes] = {}
     for share in shares:
         scripts |= share.pipeline.scripts

@@ -27,8 +27,8 @@ alone. If this gateway dies during that time, the popped element is delivered tw
 
 
 class _Answer:
-    """Answer of the leader that contains popped elements and is not confirmed yet. `jobs` are the
-    pops in it that returned elements."""
+    """Answer of the leader with popped elements whose delivery the gateway has not confirmed yet.
+    `jobs` are the pop commands that returned those elements."""
 
     __slots__ = ("answered_at", "jobs", "renew_at", "sequence", "session")
 
@@ -58,8 +58,8 @@ class TaskSessions:
 
     @property
     def owes_confirmations(self) -> bool:
-        """Return whether the leader has yet to be told if some popped elements reached their
-        clients."""
+        """Return whether this gateway still has to report to the leader whether some popped
+        elements have reached their clients."""
         return bool(self._unwritten or self._owed or self._owed_in_flight)
 
     def take(self, now: Nanos) -> tuple[bytes, int]:
@@ -80,8 +80,9 @@ class TaskSessions:
         self._free.clear()
 
     def on_answered(self, frame: TaskFrame, pops: Sequence[Job], now: Nanos) -> None:
-        """Release the session of an answered frame. If it has `pops`, hold the session until it is
-        known whether their replies were written to the clients."""
+        """Return the session of an answered frame to the pool. If the frame has popped elements
+        (`pops`), first keep the session until it is known whether their replies were written to the
+        clients."""
         self._owed.pop(frame.session[0], None)
         if pops:
             self._unwritten.append(_Answer(frame, pops, now))

@@ -47,7 +47,7 @@ def encode_commands(commands: Iterable[Command]) -> bytes:
 
 
 def checked(reply: Any) -> Any:
-    """Return a reply, or raise it if it is an error."""
+    """Return a reply of the Redis server unchanged, or raise it if it is an `ErrorReply`."""
     if isinstance(reply, ErrorReply):
         raise reply
     return reply

@@ -139,8 +139,9 @@ class RedisImport:
         self._leave_out(key, "it changes faster than it can be read; stop its writers")
 
     def _copy_in_pages(self, found: KeyInfo) -> bool:
-        """Copy a large hash, list or other container page by page. Return False if it changed in
-        Redis meanwhile, so that it must be copied again."""
+        """Copy a large hash, list or other container page by page, or report it as omitted if the
+        store cannot hold it. Return False only if it changed in Redis meanwhile, so that it must be
+        copied again."""
         expiring = 0
 
         def counted(pages: Iterable[Rows]) -> Iterator[Rows]:

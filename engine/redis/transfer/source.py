@@ -29,7 +29,7 @@ _ERRORS_OF_CHANGES = "WRONGTYPE", "NOGROUP", "no such key"
 
 
 class KeyChanged(RefusedError):
-    """A key has changed while it was read in several steps."""
+    """Raised when a key changes in Redis while the import reads it with several commands."""
 
 
 class KeyInfo(Record):

@@ -27,7 +27,8 @@ def read_all(key: bytes, kind: str) -> list[Command]:
 
 
 def all_rows(kind: str, replies: Sequence[Any]) -> Rows | None:
-    """Return the rows in the replies to `read_all`, or None for a stream with consumer groups."""
+    """Convert Redis' replies to the commands of `read_all` into the rows in which the store keeps
+    the value. Return None for a stream with consumer groups, which those commands do not read."""
     if kind != "stream":
         return _rows(kind, replies[0])
     info = _fields(replies[0])
@@ -49,7 +50,8 @@ def read_pages(
 
 
 def scan_pages(redis: RedisConnection, command: Command, step: int) -> Iterator[list[bytes]]:
-    """Yield the pages of SCAN or one of its relatives."""
+    """Run SCAN, HSCAN or SSCAN to the end, with `step` as its COUNT, and yield the items of each
+    reply."""
     cursor = None
     while cursor != b"0":
         cursor, words = redis.call(*command, cursor or 0, b"COUNT", step)
