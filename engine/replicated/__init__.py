@@ -47,7 +47,8 @@ _MODULES = {"Replicas": "replicas", "connect": "client", "connect_async": "aio"}
 
 
 def __getattr__(name: str) -> Any:
-    """Import a name when it is first used, since replicas need no client."""
+    """Import a public name of this package when it is first used, so that replicas do not load the
+    client's modules."""
     if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     import importlib

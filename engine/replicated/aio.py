@@ -104,8 +104,8 @@ class CommandQueue:
         return all(cancelled) if self._request.send_count else any(cancelled)
 
     def set_result(self, _: None) -> None:
-        """Handle the end of the request: pass each outcome to its command's future, and queue the
-        commands that were not run again."""
+        """Handle the end of the current request: pass each outcome to its command's future, and put
+        the commands that were not run back at the front of the queue."""
         request, batch, count = self._request, self._batch, 0
         if self._loop.is_closed():
             del self._queues[self._loop]
@@ -130,7 +130,8 @@ class CommandQueue:
         self._loop.call_soon(self._send)  # after the tasks that continue with further commands
 
     def _fail(self, error: Exception) -> int:
-        """Fail the commands of the request, and return their number."""
+        """Raise `error` in the callers of all commands in the current request, and return the
+        number of these commands."""
         for _, _, future, _ in self._batch:
             if not future.done():
                 future.set_exception(copy(error))

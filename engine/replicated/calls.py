@@ -110,7 +110,7 @@ def run_in_program(
 
 @contextmanager
 def without_output() -> Iterator[None]:
-    """Drop what is printed or logged."""
+    """Context manager that discards everything that is printed or logged inside its block."""
     import logging
 
     level, dropped = logging.root.manager.disable, StringIO()
@@ -123,7 +123,7 @@ def without_output() -> Iterator[None]:
 
 
 def failure(definition: ReplicatedClass, text: str) -> Outcome:
-    """Return the outcome that a client raises as `MethodFailed`."""
+    """Return a call's outcome that makes the client raise `MethodFailed` with this text."""
     return MethodFailed.__name__, definition.codec.pack([__name__, text, "", None, None])
 
 
@@ -144,7 +144,9 @@ def _raised(definition: ReplicatedClass, error: BaseException) -> Outcome:
 
 
 def result_of(definition: ReplicatedClass, method: str, outcome: Outcome) -> Any:
-    """Return the result of a call, or raise its exception."""
+    """Decode the outcome of a call to a replicated class: return the method's result, or raise its
+    exception. Raises RefusedError if the replicas lack the method, and MethodFailed if the outcome
+    cannot be decoded."""
     exception, data = outcome
     try:
         result = definition.codec.unpack(data)

@@ -92,7 +92,8 @@ class DigestComparison:
     def on_digest(
         self, machine: ClassStateMachine, member: int, revision: int, digest: int
     ) -> None:
-        """Record the digest of a follower after a command."""
+        """Record a follower's digest after command number `revision`, and whether it equals the
+        leader's. Ignore it if the leader's recent checksums do not include that command."""
         one, own = self.follower(member), digest_at(machine.trail, machine.revision, revision)
         if own is None:
             return
@@ -126,8 +127,9 @@ class DigestComparison:
 
     @property
     def is_disputed(self) -> bool:
-        """Return whether it is open which state is the right one: a follower's digest differs from
-        the leader's, and no majority has confirmed the leader's state since."""
+        """Return whether the replicas differ and it is not yet known which state is right. That is
+        so if a follower's digest differs from the leader's, and no majority has confirmed the
+        leader's state since."""
         if not self.has_difference:
             return False
         found = [one.differs_at for one in self._peers().values() if one.differs_at is not None]
@@ -153,9 +155,8 @@ class DigestComparison:
         return 0
 
     def hopeless_difference(self, machine: ClassStateMachine) -> str:
-        """If the replicas' digests after the last command differ so that no majority can agree,
-        even counting those that have not reported yet, return a description of the difference.
-        Otherwise return ""."""
+        """Return a description of how the replicas differ, if no majority can agree on the digest
+        after the last command, whatever the remaining replicas report. Otherwise return ""."""
         peers = self._peers()
         votes = {member: one.latest for member, one in peers.items()}
         votes[self._leader] = machine.revision, machine.digest

@@ -123,7 +123,8 @@ class ReplicatedClass:
         return ReplicatedClass, (self.cls,)
 
     def create(self) -> Any:
-        """Return a new object. Raises UsageError."""
+        """Create an object of the user's class. Raises UsageError if its constructor fails, or if
+        its attributes cannot be encoded."""
         try:
             object.__new__(
                 self.cls
@@ -154,7 +155,8 @@ class ReplicatedClass:
         return _place_of(error, self.cls.__module__)
 
     def import_name(self) -> str:
-        """Return the name by which another process finds the class. Raises UsageError."""
+        """Return the name by which a replica imports the class: `module:Class` or `FILE.py:Class`.
+        Raises UsageError unless the class is defined at the top level of a Python file."""
         module = sys.modules[self.cls.__module__]
         path = getattr(module, "__file__", None) or ""
         if self.codec.find("", self.name) is not self.cls or not os.path.isfile(path):

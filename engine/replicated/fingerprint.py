@@ -113,7 +113,8 @@ class ReachedCode:
             one for name in (*self._commands, *special) for one in self._members.get(name, ())
         ]
         self._fillers: dict[Place, list[tuple[str, ast.AST]]] = {}
-        """Statements that may change a variable at import, with their modules."""
+        """For each global variable, the top-level statements that may change it at import, each
+        with the name of its module."""
         self._fillers = self._find_fillers()
         self.statements = self._reach([*pending, *self._value_classes()])
 
@@ -187,7 +188,8 @@ class ReachedCode:
         return module if self._paths[module].endswith("/__init__.py") else module.rpartition(".")[0]
 
     def _imports(self, module: str, nodes: Iterable[ast.AST]) -> Iterator[str]:
-        """Yield the user's modules that these syntax nodes of a module import."""
+        """Yield the names of the user's own modules that are imported by the syntax nodes `nodes`
+        of `module`."""
         for node in nodes:
             for name, path in own_imports(node, self._package(module), self._home):
                 self._paths.setdefault(name, path)
@@ -230,7 +232,8 @@ class ReachedCode:
         return self._modules[module]
 
     def _split_class(self, cls: type) -> None:
-        """Index each member of a class separately, so that queries stay out of the fingerprint."""
+        """Index each member of a class as a definition of its own. The fingerprint can then include
+        the commands without including the queries."""
         names = self._names(cls.__module__)
         found = [
             node
@@ -328,7 +331,8 @@ def _is_self(node: ast.expr) -> bool:
 
 
 def _name_set_by(node: ast.AST) -> str:
-    """Return the name that a node sets or may change, as `TABLE.update(…)` does; or ""."""
+    """Return the name that a syntax node defines, assigns or may change, such as `TABLE` for
+    `TABLE.update(…)`. Return "" if there is none."""
     if isinstance(node, _DEFINITIONS):
         return node.name
     if isinstance(node, ast.alias):

@@ -60,9 +60,9 @@ class UserCode:
         self._parents: dict[ast.AST, ast.AST] = {}
 
     def is_harmless(self, name: str, depth: int) -> bool:
-        """Return whether losing the variable `name` cannot change any result, because it is a lazy
-        constant, a memo table or a statistic. `depth` is the number of mutable levels in its value:
-        0 for a number, 1 for a list of numbers."""
+        """Return whether losing the variable `name` cannot change any result. That holds for a
+        lazily computed constant, a memoization table, and a counter that is only logged. `depth` is
+        the number of mutable levels in its value: 0 for a number, 1 for a list of numbers."""
         uses = [use for use in self._mentions(name) if self._function_of(use)]
         if not uses:
             return False
@@ -101,7 +101,8 @@ class UserCode:
         return [], []
 
     def _is_count(self, use: ast.AST) -> bool:
-        """Return whether a use increments or logs a variable."""
+        """Return whether a use of a variable is only an augmented assignment such as `+=`, or part
+        of a call that prints or logs."""
         match next((one for one in self._ancestors(use) if isinstance(one, ast.stmt)), None):
             case ast.AugAssign(target=target):
                 return target is use
@@ -227,7 +228,8 @@ class UserCode:
     # --- uses that only read ----------------------------------------------------------------------
 
     def _only_reads(self, node: ast.AST, depth: int, path: tuple[ast.AST, ...] = ()) -> bool:
-        """Return whether no code changes the value of an expression, wherever it is passed."""
+        """Return whether the value of the expression `node` is certain to be only read, never
+        changed, in all the code to which it is passed."""
         if _is_written(node) or node in path:
             return False
         if depth <= 0:
@@ -288,9 +290,10 @@ def _result_of(call: ast.Call, depth: int) -> list[tuple[ast.AST, int]] | None:
 
 
 def _copy(node: ast.AST, depth: int) -> list[tuple[ast.AST, int]]:
-    """Return `node`, which makes a shallow copy of a container, as an expression to follow further;
-    return no expression if the container's items are immutable. The copy counts as one level
-    deeper, since calls such as `zip` wrap the items in pairs."""
+    """Return the expressions that must still be checked for changes after `node` has made a shallow
+    copy of a container. That is none if the container's items are immutable, and otherwise `node`
+    itself. It is returned with one more mutable level than `depth`, since calls such as `zip` wrap
+    the items in pairs."""
     return [(node, depth + 1)] if depth > 1 else []
 
 

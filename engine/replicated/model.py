@@ -40,7 +40,8 @@ class RecordedCall:
 
 
 class RecordedResult:
-    """Result of an operation: a value, or the name of an exception's class."""
+    """Result of an operation in a history: the value that it returned, or the name of the exception
+    class that it raised."""
 
     def __init__(self, value: Any, exception: str = "") -> None:
         self.value, self.exception = value, exception
@@ -131,7 +132,9 @@ class ClassModel:
         return run_in_program(self.definition, instance, operation.kind, data, expected)
 
     def _explains(self, outcome: Outcome, operation: Operation) -> bool:
-        """Return whether an outcome is the recorded one. A recorded list may stand for a tuple."""
+        """Return whether the `outcome` of running a method matches the result that the history
+        records for `operation`. Any outcome matches an operation that never completed. A recorded
+        list may stand for a tuple."""
         if not operation.completed:
             return True
         (exception, data), recorded = outcome, operation.result
@@ -167,7 +170,7 @@ class ClassModel:
         return sorted([n for n, one in enumerate(operations) if one.completed], key=rank)
 
     def first_problem(self, operations: Sequence[Operation]) -> str:
-        """Run the operations in this order on one local object, and describe the first one whose
+        """Run `operations` in the given order on one local object, and describe the first one whose
         result or timing contradicts the history. Return "" if there is none."""
         instance, latest = self._load(self.initial), operations[0] if operations else None
         for one in operations:

@@ -62,7 +62,8 @@ class OutsideState:
         self.changes()
 
     def changes(self) -> list[str]:
-        """Return descriptions of the variables that differ from their first values."""
+        """Return a description of each variable outside of the replicated object whose value has
+        changed since it was first seen."""
         modules, self.size = self._own_modules(), 0
         for name in modules.keys() - self._sources.keys():
             self._sources[name] = _source_of(modules[name])
@@ -127,7 +128,8 @@ def _source_of(module: ModuleType) -> str:
 
 
 def _variables(owner: Any, kind: str, prefix: str, seen: set[int], home: str) -> Iterator[Variable]:
-    """Yield the variables of a module, class or function, and of those that are defined in it."""
+    """Yield the variables of a module, class or function, and recursively those of the user's
+    classes and functions that it contains."""
     members = [(kind, name, value) for name, value in [*vars(owner).items()]]
     if isinstance(owner, FunctionType):
         members += _function_variables(owner)

@@ -131,7 +131,8 @@ class QueryRunner:
             self.end_copy()
 
     def end_copy(self) -> None:
-        """Kill the child, if there is one, without waiting for it."""
+        """Kill the child process that runs queries, if there is one, without waiting for it to
+        exit."""
         if self._socket is not None:
             self._socket.close()
             self._socket = None

@@ -94,8 +94,8 @@ class QueryRequestHandler(KvRequestHandler):
         self._run_next()
 
     def _explain_wait(self, links: set[Link]) -> None:
-        """Notify clients that their queries are waiting behind a slow one, so that they can name
-        this reason if they time out."""
+        """If the current batch of queries is slow, notify the clients at `links` that their queries
+        are waiting behind it. They can then name this reason if they time out."""
         raft, (_, confirmed_at) = self.replica.raft, self._rounds[0][0]
         if self.replica.environment.now() - confirmed_at >= SLOW_QUERY:
             for link in links:
@@ -206,7 +206,8 @@ class QueryRequestHandler(KvRequestHandler):
 
 
 def _requests_in(frames: Frames) -> set[tuple[Link, bytes]]:
-    """Return the encoded requests in frames, with their clients."""
+    """Return (client connection, encoded request) for each request in the well-formed frames of
+    reads among `frames`."""
     messages = [(link, unpack_frame(frame)) for link, frame in frames]
     return {
         (link, msgpack.packb(request))

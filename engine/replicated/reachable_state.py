@@ -162,7 +162,8 @@ class ReachableState:
         return value is _SHARED_RANDOM or type(value) is self._cls
 
     def _parts_of(self, value: Any) -> list[Any] | None:
-        """Return the values of which the state of an object consists, or None if it is unknown."""
+        """Return the values that make up the state of an object, such as its items and attributes.
+        Return None if the object is ignored, or if its state cannot be read."""
         kind = type(value)
         if id(value) in self._ignored or self._is_excluded(value):
             return None
@@ -230,7 +231,8 @@ def _reader_of(kind: type) -> Callable[[Any], Iterable[Any]] | None:
 
 
 def _iterator_parts(iterator: Any) -> list[Any]:
-    """Return the position of an iterator, and what it refers to, such as local variables."""
+    """Return the state of an iterator without advancing it: its position, and the objects that it
+    refers to, such as a generator's local variables."""
     position = None
     if type(iterator) is GeneratorType and iterator.gi_frame is not None:
         position = iterator.gi_frame.f_lasti

@@ -99,7 +99,8 @@ class Replicas:
         self._supervisor.process.wait()
 
     def close(self) -> None:
-        """Stop the replicas and wait for them. In a forked child it does nothing."""
+        """Stop the replicas, and wait for them to exit. In a forked child of the process that
+        created this object, do nothing."""
         if self._owner != process_identity():
             return
         with self._lock:
@@ -130,7 +131,8 @@ class Replicas:
 
 
 def _check_start(report: dict[str, Any], folder: str) -> None:
-    """Raise the error that the supervisor reports, if there is one."""
+    """Raise an EngineError unless the supervisor's start-up `report` shows that the replicas are
+    running."""
     if "replicas" not in report:
         kind = {one.exit_code: one for one in _ERRORS}.get(report.get("exit_code", 1), EngineError)
         raise kind(report.get("error") or f"The replicas did not start: see {folder}/up.log.")

@@ -65,7 +65,8 @@ the majority."""
 
 
 def check_folder(fingerprint: Fingerprint, folder: str, subject: str) -> None:
-    """Raise RefusedError if the folder of a replica was written by other code."""
+    """Raise RefusedError if the data in a replica's folder was written by code that is incompatible
+    with `fingerprint`, or if the folder's record of that code is damaged."""
     if not has_class_file(folder):
         return
     path = os.path.join(folder, CLASS_FILE)
@@ -187,7 +188,8 @@ class ClassRequestHandler(QueryRequestHandler):
         return [] if is_bound else [self._proposal(CLASS_ENTRY + wanted.encode())]
 
     def _proposal(self, body: bytes) -> Propose:
-        """Return a proposal whose outcome is ignored: callers repeat it until it is applied."""
+        """Return a Raft proposal of a log entry with this body. Its result is ignored, because
+        callers propose the entry again until it has been applied."""
         return self.make_proposal(body, lambda *_: None, None)
 
     def apply_entry(self, index: int, entry: Entry) -> list[bytes]:

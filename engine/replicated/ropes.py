@@ -20,7 +20,7 @@ LEAF_BYTES = 1024
 """A concatenation of up to this many bytes is copied into one `bytes` object, instead of becoming a
 rope."""
 _ONE = 1 << 31
-"""The polynomial 1, with the reflected bits of a CRC32C."""
+"""The polynomial 1, in the reflected bit order that CRC32C uses."""
 _MASK = (1 << 32) - 1
 _LOW_BITS, _DIGITS = int.from_bytes(b"\1" * 63), int.from_bytes(b"0" * 63)
 

@@ -74,11 +74,12 @@ NEEDS_UPGRADE = (
 STORE_OPERATIONS = (commands.CONFIGURE, commands.COMPACT, commands.END_SESSION)
 STORE_READS = (commands.INFO, commands.LIMITS)
 UNSUPPORTED_DEBT = 1 << 16
-"""Size in bytes that is assumed for an object that cannot be encoded, when scheduling its next
-checksum (`CheckSchedule.debt`)."""
+"""Size in bytes that is assumed for a replicated object that cannot be encoded. The size decides
+after how many calls the next checksum of the object is attempted (`CheckSchedule.debt`)."""
 DEBT_MAX = 1 << 32
-"""Upper limit on the object size by which checksums are scheduled. That size could otherwise be
-enormous, since it counts a shared object once for each path to it."""
+"""Upper limit on the object size that decides how many calls pass between two checksums of the
+replicated object. That size could otherwise be enormous, since it counts a shared object once for
+each path to it."""
 _EXTENDED_START = EXTENDED[0]
 _FAILED = MethodFailed.__name__.encode()
 RESPONSE_FULL = msgpack.packb((commands.TOO_LARGE, "answer"))
@@ -423,7 +424,8 @@ class ClassStateMachine(KvStateMachine):
 
 
 def _is_frame_of_commands(message: Any) -> TypeGuard[tuple[Any, ...]]:
-    """Return whether a decoded message is [number, commands, …]."""
+    """Return whether a decoded message is a well-formed request frame that contains only calls of
+    the class's commands: [frame number, request, …]."""
     if type(message) is not tuple or not 2 <= len(message) <= commands.FRAME_REQUESTS_MAX + 1:
         return False
     return type(message[0]) is int and all(
@@ -439,7 +441,8 @@ def _is_frame_of_commands(message: Any) -> TypeGuard[tuple[Any, ...]]:
 
 
 def _within_limit(answers: list[bytes]) -> list[bytes]:
-    """Replace the answers that do not fit into a frame by `RESPONSE_FULL`, but never the first."""
+    """Replace each answer that exceeds the size limit of a response frame, counting the answers
+    before it, by `RESPONSE_FULL`. The first answer is always kept."""
     if sum(map(len, answers)) > commands.READ_BYTES_MAX:
         size = len(answers[0])
         for index in range(1, len(answers)):

@@ -66,7 +66,8 @@ class UnsupportedValue(UsageError):
 
 
 class _TooDeep(UnsupportedValue):
-    """A value is nested too deeply for the plain encoding."""
+    """Raised when a value is nested too deeply for the plain encoding, in which containers nest as
+    they do in the value."""
 
 
 class _ArrayTag(IntEnum):
@@ -90,8 +91,9 @@ _SCALARS = frozenset({type(None), bool, int, float, msgpack.ExtType})
 _TEXTS = frozenset({str, bytes})
 ATOMS = _SCALARS | _TEXTS
 _TREE_LEVELS_MAX = 16
-"""Maximal nesting depth of a value that is passed straight to msgpack. Deeper values take another
-route, since on this one the items of a set are encoded twice at each level, once to sort them."""
+"""Maximal nesting depth of a value that is passed straight to msgpack. Deeper values are encoded
+bottom-up instead, because the direct way encodes the items of a set twice at each level, once to
+sort them."""
 _REPEATS_MAX = 8
 _SIZED = ("builtins", "collections")
 _LEAF, _BRANCH, _OTHER = range(3)
@@ -172,7 +174,9 @@ def _member(kind: Any, unnamed: Any, *names: str) -> Any:
 
 
 def _with_defaults(kind: Any, values: dict[str, Any]) -> dict[str, Any]:
-    """Add the fields that a dataclass has gained since an object was encoded."""
+    """Complete the decoded field `values` of a dataclass with the defaults of fields that the class
+    has gained since the object was encoded. Raises UnsupportedValue if a new required field has no
+    default."""
     if not getattr(kind, "__dataclass_fields__", {}).keys() <= values.keys():
         from dataclasses import MISSING, fields
 
@@ -290,8 +294,8 @@ def is_own_file(name: str, path: str, home: str) -> bool:
 
 
 def _shareable(items: Iterable[Any]) -> list[Any]:
-    """Return the items for which it matters whether they are referenced twice: all except numbers,
-    None and short strings."""
+    """Return those of `items` whose identity the codec must track, because they may be referenced
+    twice: all except numbers, None and short strings."""
     return [
         one
         for one in items
@@ -405,7 +409,8 @@ class ValueCodec:
         return self._expand(value, {}, inf if any_depth else depth_limit())
 
     def pack_tree(self, value: Any) -> bytes:
-        """Return the plain encoding of a value that is known to be shallow and to share nothing."""
+        """Encode a value directly with msgpack. The caller must know that it is not deeply nested,
+        and that no object in it needs to stay shared."""
         try:
             packer = self._idle_packers.pop()
         except IndexError:
@@ -616,7 +621,9 @@ class ValueCodec:
         return _full_name(value) in _FACTORIES or is_own_module(value.__module__, self._home)
 
     def name_of(self, named: Any) -> tuple[str, str]:
-        """Return the module and the name by which `find` finds a class or a function."""
+        """Return the module and the qualified name under which a class or a function is encoded;
+        the module is "" for that of the replicated class. Raises UnsupportedValue if it cannot be
+        found under that name."""
         if named not in self._names:
             module, name = named.__module__, named.__qualname__
             if self.find(module, name) is not named:
