@@ -198,7 +198,7 @@ class ControllerStore:
         return had_shards or set(newest.owners) <= {request.group, NO_GROUP}
 
     def _has_configuration_of(self, request: GetAdmission, newest: ShardConfiguration) -> bool:
-        """Return whether the configuration that the requesting group has adopted fits this
+        """Return whether the configuration that the requesting group has adopted, if any, fits this
         controller's history. It must equal the stored one of the same number, or be older than all
         stored ones."""
         stored = self._stored(configuration_key(max(request.adopted, 0)))

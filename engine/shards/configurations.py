@@ -28,7 +28,8 @@ def join_groups(
 def change_endpoints(
     now: ShardConfiguration, groups: Mapping[int, GroupEndpoints], controllers: tuple[str, ...]
 ) -> ShardConfiguration:
-    """Replace the endpoints of the controller, and of those groups that have joined."""
+    """Return the configuration with new endpoints for the controller, if given, and for `groups`.
+    Groups that are not in the current configuration are ignored."""
     current = {group: groups.get(group, endpoints) for group, endpoints in now.groups.items()}
     changed = now._replace(groups=current, controllers=controllers or now.controllers)
     return now if changed == now else changed._replace(number=now.number + 1)
@@ -82,8 +83,9 @@ def rebalance_shards(now: ShardConfiguration) -> ShardConfiguration:
 def _follow(
     now: ShardConfiguration, owners: tuple[int, ...], groups: Mapping[int, GroupEndpoints]
 ) -> ShardConfiguration:
-    """Return the next configuration with these owners and groups, or `now` if nothing changes. For
-    each shard that moves, `since` becomes the new configuration's number."""
+    """Return the configuration that follows the current one, `now`, and has the given `owners` and
+    `groups`. Return `now` itself if nothing changes. For each shard that moves, `since` becomes the
+    new configuration's number."""
     number = now.number + 1
     since = tuple(
         [

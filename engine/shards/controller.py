@@ -325,13 +325,14 @@ def _is_unchanged(key: bytes, revision: int) -> commands.Command:
 
 
 def configuration_writes(configuration: ShardConfiguration) -> list[commands.Command]:
-    """Return the writes that store the newest configuration."""
+    """Return the writes that store a configuration in the controller's store, both under its number
+    and as the newest one."""
     keys = NEWEST_CONFIGURATION, configuration_key(configuration.number)
     return [commands.put(key, encode_sharding(configuration)) for key in keys]
 
 
 def registry_write(registry: Registry) -> commands.Command:
-    """Return the write that stores the registry."""
+    """Return the write that stores the registry of group identities in the controller's store."""
     return commands.put(REGISTRY_KEY, encode_registry(registry))
 
 

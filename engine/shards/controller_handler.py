@@ -22,7 +22,8 @@ from engine.shards.admission import ControllerStore
 from engine.shards.messages import WITHOUT_ADMISSION, Admission, GetAdmission
 
 REFUSAL_LOG_INTERVAL: Nanos = 600 * SECOND
-"""Interval at which the same refusal is logged again."""
+"""Interval at which the shard controller logs again that it refuses the same group for the same
+reason."""
 LOGGED_REFUSALS_MAX = 64
 
 
@@ -37,7 +38,8 @@ class ControllerRequestHandler(KvRequestHandler):
         super().__init__(state_machine, quarantine)
         self._controller_store = ControllerStore(state_machine, self._random_bytes)
         self._registry_proposals: list[Propose] = []
-        """Changes of the registry that the next iteration proposes."""
+        """Changes to the registry of group identities, which the next iteration of the event loop
+        proposes to Raft."""
         self._logged_refusals: deque[tuple[str, int]] = deque(maxlen=LOGGED_REFUSALS_MAX)
 
     def is_controller(self) -> bool:
@@ -48,7 +50,8 @@ class ControllerRequestHandler(KvRequestHandler):
 
     @property
     def _is_up_to_date(self) -> bool:
-        """Return whether this replica has applied all entries of earlier terms."""
+        """Return whether this replica knows a leader, and has applied an entry of the current term
+        and so all entries of earlier terms."""
         raft = self.replica.raft
         return raft.leader != NO_NODE and raft.log.term(self.replica.applied_index) == raft.term
 
@@ -66,7 +69,8 @@ class ControllerRequestHandler(KvRequestHandler):
     @property
     def _needs_no_admission(self) -> bool:
         """Return whether configurations may be sent to groups without checking their identity. It
-        is False on a replica that has not applied its log yet, which cannot know."""
+        is False on a replica of a group, and on one that has not applied its log yet and so cannot
+        know whether identities are checked."""
         may_be_controller = self._is_up_to_date and not self.is_sharded
         return may_be_controller and not self._controller_store.admits_groups
 

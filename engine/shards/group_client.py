@@ -79,12 +79,13 @@ class GroupClient(Client):
         return max(answers, key=lambda answer: (answer.leads, answer.term), default=None)
 
     def configuration(self) -> ShardConfiguration | None:
-        """Return the configuration that a replica follows; None if no replica answers."""
+        """Return the shard configuration that the first replica to answer has adopted; None if no
+        replica answers."""
         return self._call(GetConfiguration(0, -1)).configuration
 
     def wait_for_configuration(self, number: int) -> None:
-        """Wait until the group follows this configuration or has no leader, for at most
-        `WAIT_SECONDS`."""
+        """Wait until the group has adopted configuration `number` or a later one, for at most
+        `WAIT_SECONDS`. Return early if no leader of the group answers."""
 
         def is_done() -> bool:
             answer = self.shards()

@@ -200,8 +200,9 @@ class ShardFigures(Record):
 
 @register_message(198)
 class GroupShards(Record):
-    """Response with the shards of group `group` as replica `member` knows them. The group is 0 if
-    the store is not sharded; `configuration` is the last one that it has adopted."""
+    """Response to `GetShards`: the shards of group `group`, as its replica `member` knows them.
+    `group` is 0 if the store is not sharded. `configuration` is the number of the last
+    configuration that the group has adopted."""
 
     number: int
     member: int

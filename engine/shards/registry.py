@@ -52,7 +52,8 @@ class Registry(Record):
 
 
 def new_identity(random_bytes: Callable[[int], bytes]) -> str:
-    """Return an identity for a store or a group, from a source such as `os.urandom`."""
+    """Return a new random identity for a store or a group. `random_bytes` is a function such as
+    `os.urandom`."""
     return random_bytes(8).hex()
 
 
@@ -72,7 +73,8 @@ def merge_registries(first: Registry, second: Registry) -> Registry:
 
 
 def encode_registry(registry: Registry) -> bytes:
-    """Return the body of a registry's message, as it is stored."""
+    """Encode a registry of group identities as the value under which the shard controller stores
+    it."""
     return encode(registry)[1]
 
 

@@ -185,7 +185,8 @@ def _collect_shards(
     scratch: str,
     timeout: float | None,
 ) -> None:
-    """Take snapshots of the groups until no shard is missing. Raises EngineError."""
+    """Fetch snapshots from the groups and pass them to `collector`, until it has a copy of every
+    shard. Raises EngineError."""
     deadline, reports = Deadline(WAIT_SECONDS), records.reports
     while True:
         count = len(collector.missing)
@@ -225,7 +226,8 @@ class ShardCollector:
         self._write, self.missing = write, missing
 
     def add_group(self, chunks: Iterator[bytes]) -> None:
-        """Copy missing shards from the snapshot of a group. Raises DamagedData."""
+        """Copy into the backup each missing shard that a group's snapshot serves, unless that copy
+        is older than the start of the backup. Raises DamagedData."""
         for shard, time, store in read_served_shards(chunks):
             version, raft_group, revision, _, *rest = unpack_chunk(next(store))
             # A replica that does not know yet that it no longer leads may have an old state.

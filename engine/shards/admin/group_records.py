@@ -59,7 +59,8 @@ def collect_records(store: Deployment) -> GroupRecords:
 
 
 def _merge(registries: Mapping[int, Registry]) -> Registry | None:
-    """Merge the registries of groups. Raises RefusedError if they are those of different stores."""
+    """Merge the groups' copies of the registry of identities; return None if there are none. Raises
+    RefusedError if they belong to different stores."""
     first = min(registries, default=0)
     for group, registry in registries.items():
         if registry.store != registries[first].store:

@@ -27,7 +27,8 @@ Moves = dict[int, tuple[int, int]]
 
 
 def changed_owners(before: ShardConfiguration, after: ShardConfiguration) -> Moves:
-    """Return the moves from one configuration to another."""
+    """Return (old group, new group) by shard, for the shards whose owner differs between two
+    configurations."""
     pairs = enumerate(zip(before.owners, after.owners, strict=True))
     return {shard: (old, new) for shard, (old, new) in pairs if old != new}
 

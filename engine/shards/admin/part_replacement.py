@@ -109,9 +109,9 @@ class Replacement:
         return part_folder(self._store.location, part)
 
     def _start_stopped_parts(self) -> None:
-        """Start each stopped group, and the controller, if its folder is intact. This includes
-        those that the operator has named as lost, since their answers show whether they really are.
-        """
+        """Start each stopped group, and the controller, if its folder is intact. Those that the
+        operator has named as lost are started too if a majority of their replicas has data, since
+        their answers show whether they really are lost."""
         folder = self._store.location
         create_directory(os.path.join(folder, "shards"))
         self._exit.enter_context(lock_directory(os.path.join(folder, "shards")))

@@ -118,9 +118,9 @@ def first_configurations(
 
 
 def complete_registry(records: GroupRecords, numbers: Iterable[int]) -> Registry:
-    """Return the registry of group identities for a rebuilt controller. It extends the groups' own
-    copy so that no group number can be given out twice: it also lists every group that has ever
-    joined, and `numbers`."""
+    """Return the registry of group identities for a rebuilt controller. It is the groups' copy of
+    the registry, extended by every group that has ever joined and by the group numbers in
+    `numbers`. So no group number can be given out twice."""
     used = dict.fromkeys(numbers, RESERVED) | dict.fromkeys(records.endpoints, UNKNOWN)
     known = records.registry or Registry(new_identity(os.urandom), {})
     return merge_registries(known, known._replace(groups=used))

@@ -140,7 +140,8 @@ def _check_backup(
     *,
     force: bool,
 ) -> None:
-    """Raise RefusedError for the backup of another store."""
+    """Raise RefusedError if the backup at `path` was made of another store. `force` accepts such a
+    backup, unless it has a different number of shards."""
     registry, then = controller.registry(), controller.query(saved.number)
     if len(saved.owners) != len(then.owners):
         raise RefusedError(
@@ -160,8 +161,8 @@ def _check_backup(
 
 
 class _Restore:
-    """Steps that restore the groups numbered `lost` from a backup. `endpoints` has the endpoints of
-    all groups that have ever joined."""
+    """Restore of the groups numbered `lost` from a backup, with one method for each stage.
+    `endpoints` has the endpoints of all groups that have ever joined."""
 
     def __init__(self, store: Deployment, controller: ShardController, lost: list[int]) -> None:
         self._store, self._controller, self._lost = store, controller, lost
@@ -290,7 +291,8 @@ class _Restore:
     def _fetch_copies(
         self, reports: Mapping[int, GroupReport], shards: Collection[int], scratch: str
     ) -> dict[int, str]:
-        """Fetch the snapshots of the groups that have a copy of these shards; return the files."""
+        """Download into the folder `scratch` the snapshot of each group that has a copy of one of
+        `shards`. Return the paths of the files by group number."""
         files = {}
         for group, report in reports.items():
             if any(one.shard in shards for one in report.shards.shards):
@@ -302,9 +304,9 @@ class _Restore:
 def add_earlier_moves(
     state: GroupState, replaced_by: int, groups: Mapping[int, GroupEndpoints]
 ) -> None:
-    """Adjust the state of a restored group for its unknown past. All moves to it before
-    configuration `replaced_by` count as complete, and each of `groups` counts as a possible holder
-    of every shard."""
+    """Adjust the state of a restored group for the fact that the history of the lost group is
+    unknown. All shard moves to it before configuration `replaced_by` count as complete, and each of
+    `groups` counts as a possible holder of every shard."""
     state.endpoints = {**groups, **state.endpoints}
     for shard, history in enumerate(state.owner_history):
         state.received[shard] = replaced_by - 1

@@ -41,7 +41,8 @@ class EndpointPublisher:
         self._unlimited = Deadline(None, CHECK_SECONDS)
 
     def run(self) -> None:
-        """Publish changes for as long as the process lives."""
+        """Keep writing changed replica endpoints to the shard configuration, for as long as the
+        process lives."""
         while self._unlimited.wait():
             with suppress(EngineError):  # the controller is down, or the store has not started
                 self._follow(self._current_file(), self._own_replicas())

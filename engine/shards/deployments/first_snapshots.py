@@ -31,7 +31,7 @@ NewPart: TypeAlias = NewCluster | InitialSnapshot
 
 
 def endpoints_of_new(part: NewPart) -> GroupEndpoints:
-    """Return the endpoints of new replicas."""
+    """Return the client and peer endpoints of the replicas of a new group or shard controller."""
     clients = tuple([replica.client for replica in part.replicas])
     return GroupEndpoints(clients, tuple([replica.peers for replica in part.replicas]))
 
@@ -39,7 +39,8 @@ def endpoints_of_new(part: NewPart) -> GroupEndpoints:
 def write_controller(
     part: NewPart, configurations: Sequence[ShardConfiguration], registry: Registry
 ) -> None:
-    """Write and finish the snapshot of a controller that has only these configurations."""
+    """Write and finish the first snapshot of a new shard controller, which contains
+    `configurations` and the `registry` of group identities."""
     values = {configuration_key(one.number): encode_sharding(one) for one in configurations}
     values[NEWEST_CONFIGURATION] = encode_sharding(configurations[-1])
     values[REGISTRY_KEY] = encode_registry(registry)

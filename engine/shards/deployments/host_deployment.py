@@ -36,7 +36,8 @@ class HostDeployment(Deployment):
         return GroupEndpoints(clients, tuple([replica.peers for replica in replicas]))
 
     def add_group(self, addresses: Sequence[HostAddress]) -> int:
-        """Create the folders of another group, and return its number. Raises EngineError."""
+        """Reserve a number for a new group, create the folders for its replicas at `addresses`, and
+        return the number. Raises EngineError."""
         self.admin(CONTROLLER).wait_for_leader()  # refuses the folder of an application
         with self.connect_controller() as controller:
             if missing := controller.query().groups.keys() - set(self.file.groups):

@@ -23,9 +23,9 @@ from engine.storage.filesystem import LocalDirectory
 from engine.storage.snapshots import SnapshotStore
 
 STARTED = b"hosts/started/%d"
-"""Key in the controller's store which records that a group that was added later has been started.
-There is one key for each of the group's initial replicas, by member ID. All are written when the
-first of them starts."""
+"""Key in the shard controller's store which records the first start of a group that was added to an
+existing store. There is one key for each of the group's initial replicas, by member ID. All of them
+are written when the first of these replicas starts."""
 
 
 def listed_controllers(current_file: Callable[[], ClusterFile]) -> list[str]:

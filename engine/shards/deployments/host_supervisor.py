@@ -35,7 +35,8 @@ still be being copied, or its disk may be mounted late."""
 
 
 def find_replicas(cluster: ClusterFile) -> tuple[dict[int, HostReplica], list[EngineError]]:
-    """Return the replicas of a host by id, and an error for each key that matches no replica."""
+    """Return the replicas that this host is to run, by ID, and an error for each key file in the
+    host's folder that matches no replica."""
     replicas, errors = {}, []
     for name in host_keys(cluster.folder):
         try:
@@ -47,8 +48,8 @@ def find_replicas(cluster: ClusterFile) -> tuple[dict[int, HostReplica], list[En
 
 
 class HostSupervisor(ChildSupervisor):
-    """Supervisor of a host. `command_of` returns the command line of a replica, or raises
-    EngineError."""
+    """Supervisor that starts, restarts and stops the replicas of a sharded store on one host.
+    `command_of` returns the command line of a replica, or raises EngineError."""
 
     def __init__(
         self, cluster: ClusterFile, command_of: Callable[[HostReplica], list[str]]

@@ -151,8 +151,8 @@ def stop_stores(folder: str) -> list[int]:
 
 
 def stop_groups_after(folder: str, last_group: int) -> None:
-    """Stop the groups with higher numbers than `last_group`, which were added to a running
-    store."""
+    """Stop the running groups whose numbers are higher than `last_group`. These are the groups that
+    were added after the store was started."""
     stop_clusters([path for part, path in _running_parts(folder).items() if part > last_group])
 
 
@@ -163,8 +163,9 @@ def check_running(folder: str) -> None:
 
 
 def check_release(folder: str) -> None:
-    """Raise RefusedError if a replica runs a release without shards. It would ignore the change to
-    a sharded store, and diverge from the others."""
+    """Raise RefusedError if a running replica in `folder` is of a release that does not support
+    shards. Such a replica would ignore the conversion to a sharded store, and diverge from the
+    others."""
     running = resolve_cluster(folder).statuses(STATUS_SECONDS)
     for replica in load_cluster(folder):
         if replica.id in running:
@@ -215,8 +216,8 @@ def reserve_group(folder: str, replica_count: int, flags_of: FlagsOf) -> int:
 
 
 def add_group(folder: str, replica_count: int, flags_of: FlagsOf) -> int:
-    """Start another group, or one whose creation was interrupted, and return its number. Raises
-    EngineError."""
+    """Start the replicas of a new group, and return its number. If the creation of an earlier group
+    was interrupted, continue with that group instead. Raises EngineError."""
     verify_folders(folder)
     unfinished = [group for group in unfinished_groups(folder) if not folder_problem(folder, group)]
     group = unfinished[0] if unfinished else reserve_group(folder, replica_count, flags_of)
@@ -285,8 +286,8 @@ def _prepare_group(folder: str, group: int, shard_count: int) -> None:
 
 
 def _record_new_folder(folder: str, part: int) -> None:
-    """Wait until every replica of a new group or controller has written its log, then record its
-    folder in `parts.json`.
+    """Wait up to `WAIT_SECONDS` until every replica of a new group or controller has written its
+    log, then record its folder in `parts.json`.
 
     The wait is needed because, once the folder is recorded, an empty log counts as lost data. The
     replicas may still be starting if an earlier command was interrupted.

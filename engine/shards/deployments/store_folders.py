@@ -78,7 +78,8 @@ def locate_part(path: str) -> tuple[str, int] | None:
 
 
 def _has_parts(folder: str) -> bool:
-    """Return whether any trace of a sharded store is in a folder."""
+    """Return whether a folder contains any files of a sharded store, other than those of an
+    interrupted restore."""
     return not is_partly_restored(folder) and (
         os.path.exists(part_list_path(folder))
         or has_cluster(controllers_folder(folder))
@@ -118,7 +119,8 @@ def list_parts(folder: str) -> dict[int, Part]:
 
 
 def group_numbers(folder: str) -> list[int]:
-    """Return the groups that were not removed. Raises NotFoundError if there is no store."""
+    """Return the numbers of the groups of the store in `folder`, except removed ones; [1] for an
+    unsharded store. Raises NotFoundError if there is no store."""
     if is_sharded(folder):
         parts = list_parts(folder).items()
         return [number for number, part in parts if number != CONTROLLER and part.state != REMOVED]
@@ -248,8 +250,9 @@ def _has_files(path: str) -> bool:
 
 
 def _former_part(home: DirectoryIdentity | None) -> int | None:
-    """Return the group number, or `CONTROLLER`, that a folder had according to its path at its last
-    start. Return None if that path was not inside `shards/`, as is the case for group 1."""
+    """Return the group number, or `CONTROLLER`, that a folder belonged to at its last start,
+    judging by the path that it had then. Return None if that path was not inside `shards/`, as is
+    the case for group 1."""
     parent, name = os.path.split(home.path if home else "")
     if os.path.basename(parent) != "shards":
         return None

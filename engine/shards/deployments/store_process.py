@@ -79,12 +79,13 @@ class StoreProcess:
 
     @property
     def was_up(self) -> bool:
-        """Return whether another process has started the store."""
+        """Return whether the store was started by another process, rather than by this object."""
         return self._supervisor is None
 
     @property
     def has_ended(self) -> bool:
-        """Return whether this process started the store and it has exited since."""
+        """Return whether this object has started the store's supervisor, and that supervisor has
+        exited since."""
         return self._supervisor is not None and self._supervisor.process.poll() is not None
 
     def terminate(self) -> None:

@@ -201,8 +201,13 @@ class StoreStart:
     def _set_up(
         self, group_count: int, shard_count: int | None, default_shards: int
     ) -> ShardConfiguration | None:
-        """Start new groups and let them join. If the controller does not answer, the other groups
-        serve without it."""
+        """Add groups until the store has `group_count`, start the new ones and let them join.
+        Return the newest configuration.
+
+        If the controller or a new group does not answer, record that in `problems` and return None,
+        so that the existing groups can still serve. In a store that is being created, raise the
+        error instead.
+        """
         folder = self._folder
         try:
             for _ in range(group_count - len(group_numbers(folder))):

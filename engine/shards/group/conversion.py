@@ -73,7 +73,8 @@ class Conversion:
             self._commands.append(EnableSharding(0, *request[1:]))
 
     def on_connect(self) -> None:
-        """Repeat the requests that were lost before a connection was open."""
+        """Handle a new connection by polling the shard controller again at once, since requests
+        that were sent before it was open are lost."""
         self.poll_at = 0
 
     def on_disconnect(self, link: Link) -> None:
@@ -103,7 +104,8 @@ class Conversion:
                 self._send(peer(controller), request)
 
     def on_message(self, message: Admission | Configuration) -> None:
-        """Handle an answer of the controller."""
+        """Handle the shard controller's answer during a conversion. If it consents, queue the
+        `EnableSharding` command; if it refuses, reject the operators' requests."""
         request, identity = self._unconfirmed, self._identity
         if isinstance(message, Admission) and message.refusal:
             self.fail(message.refusal)
@@ -124,7 +126,7 @@ class Conversion:
         self._operators, self._unconfirmed = {}, None
 
     def fail(self, reason: str, leader: int = NO_NODE) -> None:
-        """Refuse the requests of all operators."""
+        """Reject all pending requests of operators to convert this store, giving `reason`."""
         for link, number in self._operators:
             self._send(link, AdminReply(number, reason, leader))
         self._operators, self._unconfirmed, self._commands = {}, None, []

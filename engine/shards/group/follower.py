@@ -48,12 +48,14 @@ class ControllerFollower:
 
     @property
     def controllers(self) -> tuple[str, ...]:
-        """Return the endpoints to poll."""
+        """Return the endpoints of the shard controller's replicas, which are polled in turn."""
         known = self._state.configuration.controllers
         return tuple(dict.fromkeys((*known, *self.other_controllers, *self.listed_controllers())))
 
     def poll(self, now: Nanos) -> None:
-        """Send the next request if it is due."""
+        """Ask the shard controller for admission and for the next configuration, if `POLL_INTERVAL`
+        has passed. Also propose an identity for the group if it has none and its format level
+        allows one."""
         if now < self.poll_at:
             return
         self.poll_at = now + POLL_INTERVAL

@@ -1,4 +1,5 @@
-"""Answers that any replica of a group gives from its state alone."""
+"""Answers to queries about a group, such as which shards it stores. Any replica of the group can
+give them from its local state."""
 
 from __future__ import annotations
 

@@ -163,7 +163,8 @@ def _chain(first: bytes, rest: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _read_head(chunk: bytes) -> GroupHead:
-    """Decode the first chunk. Raises DamagedData, DecodeError or RefusedError."""
+    """Decode the first chunk of a group's snapshot. Raises DamagedData, DecodeError or
+    RefusedError."""
     if chunk[:1] != bytes((GROUP,)):
         raise DamagedData("snapshot", 0, "it begins with an unknown chunk")
     try:

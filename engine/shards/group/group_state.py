@@ -92,7 +92,8 @@ class GroupState:
     ) -> None:
         self.raft_group, self.group = raft_group, group
         self.limits = limits
-        """Limits of new shards."""
+        """Limits, such as the size of the event history, with which this group creates the state
+        machine of a shard."""
         self.time: Nanos = 0
         self.read_clock: ReadClock | None = None
         """Clock by which reads decide whether a key has expired. It is set only while the leader
@@ -200,7 +201,7 @@ class GroupState:
             del self._deadlines[shard]
 
     def _expire_leases(self) -> None:
-        """Let leases end in the shards whose next deadline has passed."""
+        """Expire the leases that are due, in each served shard that has any."""
         for shard in [one for one, at in self._deadlines.items() if at <= self.time]:
             served = self.serving[shard]
             served.apply(self.time, [])
@@ -302,7 +303,8 @@ class GroupState:
         self.add_served(shard, machine, machine.time - self.time)
 
     def add_served(self, shard: int, machine: KvStateMachine, offset: Nanos) -> None:
-        """Serve a shard from now on."""
+        """Add a shard, whose state is `machine`, to those that this group serves. `offset` is the
+        shard's clock minus the group's clock."""
         machine.old_lock_keys, machine.outbox = self.old_lock_keys, self.outbox
         served = self.serving[shard] = ServedShard(machine, offset)
         self._on_shard_changed(shard, served)
@@ -441,7 +443,8 @@ class GroupState:
         return sum([served.machine.size for served in self.serving.values()])
 
     def state_hash(self) -> Iterator[int]:
-        """Yield running checksums over the shards, as they are now; the last one covers all."""
+        """Yield running checksums over the current state of the shards that this group serves. The
+        last checksum covers all of them."""
         return _chain_hashes(
             [self.serving[shard].machine.state_hash() for shard in sorted(self.serving)]
         )
@@ -531,11 +534,14 @@ def _split_rows(store: KvStateMachine, machines: list[KvStateMachine]) -> None:
 
 
 def _split_leases(store: KvStateMachine, machines: list[KvStateMachine]) -> None:
-    """Divide a store's leases among its shards. A lease with a single key goes to that key's shard,
-    as if it had been granted there. Every other lease is copied to all shards.
+    """Divide a store's leases among its shards.
 
-    Nothing in between would work. Clients treat a lease as expired if it is in several shards but
-    not in all, or if its ID marks it as a lease for all shards and one shard lacks it.
+    From format level 2 on, a lease with a single key goes to that key's shard, as if it had been
+    granted there. Every other lease is copied to all shards.
+
+    Copying a lease only to the shards of its keys would not work. Clients treat a lease as expired
+    if it is in several shards but not in all, or if its ID marks it as a lease for all shards and
+    one shard lacks it.
     """
     leases, count, shared = store.leases, len(machines), LeaseTable()
     singles = leases.single_keys() if store.format_level > FIRST_LEVEL else {}

@@ -50,13 +50,14 @@ from engine.shards.messages import (
 )
 
 RETRY_INTERVAL: Nanos = SECOND // 50
-"""Delay before a group is asked again that could not answer a request."""
+"""Delay before a request about a shard move is repeated, after the other group could not answer it.
+"""
 RESPONSE_TIMEOUT: Nanos = SECOND // 5
 DOUBLINGS_MAX = 3
 """Maximal number of times that `RESPONSE_TIMEOUT` is doubled after unanswered requests for a
 shard."""
 FETCHES_MAX = 4
-"""Number of shards that are copied at the same time."""
+"""Maximal number of shards that a group fetches from other groups at the same time."""
 PART_BYTES = 1 << 17
 """Target size of the parts in which a shard is sent to its new owner. Each part becomes one entry
 in the new owner's log."""
@@ -71,8 +72,8 @@ LOADS_MAX = 4
 """Maximal number of received parts of a shard that may be waiting to be committed and applied. At
 this number, the leader stops requesting further parts."""
 OVERRUNS_MAX = 8
-"""Number of times that clients may write to a moving shard faster than it is copied. After that,
-the shard is frozen early, since the copy would otherwise never catch up."""
+"""Number of times that a shard's transfer may fall behind the clients' writes to that shard. After
+that, the shard is frozen early, since the copy would otherwise never catch up."""
 COPY_TIMEOUT: Nanos = 10 * SECOND
 """Time after which an outgoing shard transfer is dropped if the receiver requests no further
 part."""
@@ -164,7 +165,7 @@ class ShardMover:
         self._now: Nanos = 0
         self._commands: list[LogCommand] = []
         self._in_flight: set[tuple[type, int]] = set()
-        """Class and shard of the commands that were proposed and are not applied yet."""
+        """(Command class, shard) of each log command that has been proposed but not applied yet."""
         self.follower = ControllerFollower(state, identity, send, self._propose)
         self._fetches: dict[int, ShardFetch] = {}
         self._active: set[int] = set()
@@ -174,7 +175,7 @@ class ShardMover:
         self._check_at: Nanos = 0
         self._check_server = 0
         self.next_wakeup: Nanos | None = 0
-        """Time of the next step if nothing arrives."""
+        """Time at which `step` must be called next, even if no message arrives."""
 
     def step(self, now: Nanos) -> list[LogCommand]:
         """Poll the controller and advance the shard moves, as far as that is due. Return the
@@ -243,7 +244,8 @@ class ShardMover:
             fetch.ahead, fetch.number, fetch.next_at = None, 0, self._now + pause
 
     def on_applied(self, command: LogCommand) -> None:
-        """Continue with the work that waited for a command."""
+        """Continue the shard moves, or the polling of the controller, that were waiting for this
+        log command to be applied."""
         self._in_flight.discard(_command_key(command))
         if isinstance(command, AdoptConfiguration | RecordIdentities):
             self.follower.poll_at = 0
@@ -272,7 +274,8 @@ class ShardMover:
             self.follower.on_message(message)
 
     def on_connect(self, now: Nanos, address: str) -> None:
-        """Repeat the requests to a replica, which were lost before the connection was open."""
+        """Resend the pending requests to the replica at `address`, which has just been connected.
+        Requests that were sent before the connection was open are lost."""
         self._now = now
         for fetch in self._fetches.values():
             if fetch.number and fetch.address == address:

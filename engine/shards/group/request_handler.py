@@ -77,7 +77,8 @@ _FRAMES_ENTRY = bytes((commands.ENTRY_VERSION,))
 
 
 class ShardRequestHandler(ControllerRequestHandler):
-    """Client requests of a store that may be sharded, and the messages between its groups."""
+    """Request handler of a replica whose store may be one group of a sharded store. It handles
+    client requests, and the messages between groups."""
 
     peer_message_classes = ControllerRequestHandler.peer_message_classes | {
         Addressed,
@@ -271,7 +272,8 @@ class ShardRequestHandler(ControllerRequestHandler):
                 self.send(link, refusal)
 
     def _group_shards(self, number: int) -> GroupShards:
-        """Return the shards that this replica has stored."""
+        """Return the answer to `GetShards`, which lists the shards that this replica stores.
+        `number` is the number of the request."""
         state, raft = self.group_state, self.replica.raft
         head = number, raft.node_id, self._is_leader, raft.term
         if state is None:
@@ -305,7 +307,8 @@ class ShardRequestHandler(ControllerRequestHandler):
         self._conversion.finish(state)
 
     def _replace_group_state(self, state: GroupState) -> None:
-        """Serve the shards of this state from now on. Clients start their watches again."""
+        """Replace the group's state by `state`, and serve its shards from now on. Clients have to
+        start their watches again."""
         cancelled = self.watchers.cancel_all()
         self.state_machine = KvStateMachine(state.raft_group)  # releases the memory
         self._controller_store = ControllerStore(self.state_machine, self._random_bytes)
@@ -331,7 +334,8 @@ class ShardRequestHandler(ControllerRequestHandler):
         return answers
 
     def _on_shards_changed(self, state: GroupState) -> None:
-        """Notify watches and the mover of what was applied."""
+        """After log entries were applied, notify the watches of the shards that have changed, and
+        pass the applied sharding commands to the shard mover."""
         assert self._shard_watchers is not None
         if state.changed_shards:
             self._shard_watchers.on_changed(state.changed_shards)

@@ -54,7 +54,8 @@ class ShardWatchers:
                 self._active.add(shard)
 
     def cancel_all(self) -> list[tuple[Link, list[int]]]:
-        """Cancel all watches and return their numbers by client."""
+        """Cancel the watches of all shards. Return each client's connection with the numbers of its
+        cancelled watches."""
         return [row for shard in list(self._by_shard) for row in self.cancel_shard(shard)]
 
     def last_reports(self, shard: int) -> Iterable[tuple[Link, WatchMessage]]:
@@ -63,17 +64,20 @@ class ShardWatchers:
         return self._by_shard[shard].last_reports() if shard in self._by_shard else ()
 
     def cancel_shard(self, shard: int) -> list[tuple[Link, list[int]]]:
-        """Cancel the watches of a shard and return their numbers by client."""
+        """Cancel the watches of one shard. Return each client's connection with the numbers of its
+        cancelled watches."""
         self._active.discard(shard)
         watchers = self._by_shard.pop(shard, None)
         return [] if watchers is None else watchers.cancel_all()
 
     def on_changed(self, shards: Iterable[int]) -> None:
-        """Send the new events of these shards with the next notifications."""
+        """Record that these shards have changed, so that the next call of `notifications` yields
+        their new events."""
         self._active.update([shard for shard in shards if shard in self._by_shard])
 
     def notifications(self) -> Iterator[tuple[Link, WatchMessage]]:
-        """Yield messages for clients: see `Watchers.notifications`."""
+        """Yield (connection, message) for the pending watch notifications of all shards; see
+        `Watchers.notifications`."""
         for shard in sorted(self._active):
             watchers = self._by_shard[shard]
             yield from watchers.notifications()
