@@ -51,7 +51,8 @@ class FaultReport(Record):
     repeats `reason`."""
 
     def lines(self) -> list[str]:
-        """Return the details, and the last lines that all tests have in common."""
+        """Return the report as lines of text: the details, the verdict, the evidence folder if one
+        is kept, and after a failure the command that repeats the test."""
         lines = [*self.details, f"{self.verdict}: {self.reason}"]
         if self.evidence:
             names = sorted(os.listdir(self.evidence), key=_with_padded_numbers)

@@ -1,4 +1,5 @@
-"""Checks a key of the store that clients only append to: by versions, without a search.
+"""Checks the linearizability of a key that is only appended to, from its versions, without a
+search.
 
 The response to an append has the version that it created, and a read returns the text with its
 version. So the order of all appends that were acknowledged or read is known, however many others
@@ -29,7 +30,8 @@ class Read(Record):
 
 
 def is_append_only(operations: Sequence[Operation]) -> bool:
-    """Return whether clients only appended different fragments to one key, and read it."""
+    """Return whether the operations all concern one key, and are only reads and appends. Each
+    append must add a different text that matches `FRAGMENT`."""
     names, fragments = set(), []
     for operation in operations:
         if operation.kind == "append":
@@ -101,8 +103,9 @@ def _reads(operations: Sequence[Operation]) -> list[Read] | None:
 def _order_appends(operations: Sequence[Operation], fragments: Sequence[str]) -> list[int] | None:
     """Return the append that created each version from 1 up, or None if that is impossible.
 
-    The longest text that was read determines the first ones. Later versions that no response names
-    were created by appends of unknown outcome; those that were called first fit best.
+    `fragments`, the parts of the longest text that was read, determine the first versions. A later
+    version that no response names must come from an append of unknown outcome. Such appends are
+    assigned in the order of their calls.
     """
     by_version: dict[int, int] = {}
     by_fragment: dict[str, int] = {}
@@ -128,7 +131,8 @@ def _order_appends(operations: Sequence[Operation], fragments: Sequence[str]) ->
 
 
 def _reads_are_prefixes(reads: Sequence[Read], fragments: Sequence[str]) -> bool:
-    """Return whether each read has the prefix of the longest text that belongs to its version."""
+    """Return whether each read of version N returned the first N `fragments`, the parts of the
+    longest text that was read."""
     text, ends = "".join(fragments), [0]
     for fragment in fragments:
         ends.append(ends[-1] + len(fragment))
@@ -153,7 +157,8 @@ def _revisions_increase(
 
 
 def _respects_real_time(operations: Sequence[Operation], order: Sequence[int]) -> bool:
-    """Return whether no operation returned before an earlier one of this order was called."""
+    """Return whether `order` agrees with real time: an operation that returned before another one
+    was called must come before it."""
     latest = float("-inf")
     for index in order:
         operation = operations[index]

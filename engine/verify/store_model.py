@@ -43,7 +43,8 @@ RESULT_TYPES: dict[str, tuple[type, ...]] = {
     "append": (int, int),
     "txn": (bool, int),
 }
-"""Types of the fields of each result; for all others they are (bool, int, int)."""
+"""Types of the fields of an operation's result, by kind of operation. Kinds that are not listed
+have (bool, int, int)."""
 
 
 class StoreModel:
@@ -191,12 +192,14 @@ def _get_key(state: State, name: str) -> Key:
 
 
 def _revision_matches(revision: int, observed: int) -> bool:
-    """Return whether a key of this revision, which may be unknown, can have the observed one."""
+    """Return whether a client can have seen the revision `observed` for a key. A negative
+    `revision` means that the key's revision is unknown, but at least its absolute value."""
     return observed >= -revision if revision < 0 else observed == revision
 
 
 def _after_write(state: State, key: Key, value: Any, revision: int | None) -> State:
-    """Return the state after a write to a key; without a response, its revision is unknown."""
+    """Return the state after a write to a key. `revision` is None if the write had no response; the
+    key's new revision is then marked as unknown."""
     name, _, previous_revision, version = key
     new_revision = -abs(previous_revision) - 1 if revision is None else revision
     return _with_key(state, (name, value, new_revision, version + 1))

@@ -89,7 +89,8 @@ def _read_lines(path: str) -> Iterator[bytes]:
 
 
 def _read_ordered(path: str, file: int, boots: dict[str, int]) -> Iterator[Row]:
-    """Return the events in the order of the lines, even if the clock goes back."""
+    """Yield the events of one trace with sort keys that keep the order of its lines, even if the
+    clock goes back."""
     now = boot = -(1 << 63)
     for line, row in _read_events(path):
         if row["event"] == "life" and boots[row["boot"]] > boot:
@@ -99,7 +100,8 @@ def _read_ordered(path: str, file: int, boots: dict[str, int]) -> Iterator[Row]:
 
 
 def _read_events(path: str) -> Iterator[tuple[int, dict[str, Any]]]:
-    """Return number and event of each line, except those that a crash has cut."""
+    """Yield the line number and the event of each line of a trace. Lines that a crash has cut short
+    are skipped."""
     invalid: tuple[int, str] | None = None
     has_start = False
     for number, line in enumerate(_read_lines(path), 1):

@@ -13,7 +13,8 @@ from engine.verify.trace_state import Config, ExpectedLog, Position, ReplicaStat
 VIOLATIONS_MAX = 100
 """Number of violations after which the check of a trace stops."""
 START_ENTRIES_MAX = 100_000_000
-"""Limit of the log that a member starts with; the check needs about 250 bytes for each entry."""
+"""Maximum number of log entries that a member may have at a start. The check needs about 250 bytes
+of memory for each."""
 
 
 class Violation(Record):
@@ -37,7 +38,7 @@ class GroupState:
     member: ReplicaState
     """The member whose event is checked now."""
     location: tuple[str, int]
-    """File and line of this event."""
+    """File and line of the event that is being checked."""
 
     def __init__(self) -> None:
         self.violations: list[Violation] = []
@@ -69,8 +70,8 @@ class GroupState:
         return any(voter not in self.members for voters in config for voter in voters)
 
     def has_quorum(self, config: Config, agrees: Callable[[int], bool]) -> bool:
-        """Return whether a majority of each half of the configuration agrees; members without a
-        trace always agree."""
+        """Return whether `agrees` holds for a majority of the voters and, in a joint configuration,
+        also for a majority of the outgoing voters. Members without a trace count as agreeing."""
         return bool(config[0]) and all(
             2 * sum(voter not in self.members or agrees(voter) for voter in voters) > len(voters)
             for voters in config

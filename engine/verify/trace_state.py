@@ -15,7 +15,8 @@ Config = tuple[list[int], list[int]]
 
 
 class ExpectedLog:
-    """Hard state, snapshot base, and the terms of the entries after it."""
+    """The log that a member is expected to have: its term and vote, the last entry that its
+    snapshot covers (the base), and the terms of the entries after that."""
 
     def __init__(self, term: int, vote: int, base: Position, terms: list[int]) -> None:
         self.term, self.vote, self.terms = term, vote, terms
@@ -81,7 +82,8 @@ class ExpectedLog:
         return f"term {self.term}, vote {self.vote}, entries {self.base + 1} to {self.end}"
 
     def matches(self, other: ExpectedLog) -> bool:
-        """Return whether both are equal, except that one log may begin later."""
+        """Return whether two logs have the same term, vote and entries. Entries that either log has
+        compacted into a snapshot are not compared."""
         if (self.term, self.vote, self.end) != (other.term, other.vote, other.end):
             return False
         first = max(self.base, other.base)
@@ -107,8 +109,8 @@ class ReplicaState:
         self.synced_ticket = self.written_ticket = 0
         self.role, self.term, self.commit, self.applied = "", found.term, commit, 0
         self.term_received = self.first_own_entry = 0
-        """Highest term that the member has received in a message; and, if it leads, the index of
-        the first entry of its term."""
+        """`term_received` is the highest term that the member has received in a message. If it
+        leads, `first_own_entry` is the index of the first entry of its term."""
         self.config_change: tuple[int, int] | None = None
         """If the member has appended a configuration in this loop iteration: its index, and the
         index of the previous configuration."""
@@ -131,8 +133,8 @@ class ReplicaState:
         return (self.role == "leader" and self.term == term) or 0 < self.led_term == term
 
     def has_entry(self, index: int, term: int) -> bool:
-        """Return whether the entry is on its disk, was there before the damage, or is in a
-        snapshot."""
+        """Return whether the entry is on the member's disk or in its snapshot, or was there before
+        the disk was damaged."""
         logs = (self.durable, self.promised) if self.promised else (self.durable,)
         return any(index <= log.base or log.term_at(index) == term for log in logs)
 

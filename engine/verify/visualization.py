@@ -98,7 +98,7 @@ def format_operation(operation: Operation) -> str:
 
 
 def format_value(value: Any) -> str:
-    """Format a value for people."""
+    """Return a value as text for messages and for the page."""
     if isinstance(value, tuple) and value[:1] == ("client",):
         return f"client {value[1]}"
     if isinstance(value, tuple):

@@ -1,6 +1,7 @@
-"""Chaos testing: faults for real processes, as the simulator injects them into simulated ones.
+"""Chaos testing: injects faults into real processes, as the simulator does with simulated ones.
 
-`engine chaos` runs a store, injects faults, and checks its guarantees. In the order to read:
+`engine chaos` runs a store, injects faults, and checks its guarantees. Read the modules in this
+order:
 
 * `fault_plan`: the kinds of faults, schedules drawn from a seed, and plan files.
 * `runner`: `ChaosRun`, one whole run. A `workload` of clients executes operations from a

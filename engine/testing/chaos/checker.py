@@ -4,8 +4,8 @@ Clients use a key set for a few hundred operations, then retire it and move on t
 
 Memory stays bounded however long a run lasts: a key set is checked, written to the history file,
 and deleted from the store and from memory. A full history file is renamed to `history.old.jsonl`.
-The file that this overwrites held no violation, or the run would have ended. Sets that could not be
-checked go to a separate file, for a search with more time and memory.
+That overwrites the previous old file, which held no violation, or the run would have ended. Sets
+that could not be checked go to a separate file, for a search with more time and memory.
 """
 
 from __future__ import annotations
@@ -64,8 +64,8 @@ class Checker(StoreThread):
         """Check all key sets that the clients have finished with, and end the thread.
 
         Returns False if the store does not answer a read within `seconds`; the checks themselves
-        have no limit. With `without_store` the final state is not read from the store, and only the
-        clients' operations are checked.
+        have no time limit. With `without_store` the final state is not read from the store, and
+        only the clients' operations are checked.
         """
         self._without_store = without_store
         self._finishing.set()

@@ -43,8 +43,8 @@ class DescriptorExhaustion:
         self._sockets: list[socket.socket] = []
 
     def open(self) -> None:
-        """Lower the limit, and connect until no connection fits; does nothing if the server has
-        exited."""
+        """Lower the server's descriptor limit, and open connections until it can accept no more. Do
+        nothing if the server has exited."""
         pid = self.process.pid
         if self.process.poll() is not None:
             return
@@ -67,7 +67,8 @@ class DescriptorExhaustion:
 
     @property
     def usage(self) -> str:
-        """The number of descriptors that the server has open, as text."""
+        """Return a phrase such as "90 of 100 descriptors open", or "exited" if the server has
+        ended."""
         if self.process.poll() is not None:
             return "exited"
         return f"{open_descriptors(self.process.pid)} of {self.limit} descriptors open"

@@ -102,7 +102,7 @@ class FailpointCounter:
 
 
 def install(points: Iterable[Hit], control: FailpointControl | None = None) -> None:
-    """Install the failpoints in all servers and the storage of this process."""
+    """Install the failpoints in this process: in all its servers, and in the storage code."""
     counter = FailpointCounter(points, control)
     _hook_servers(counter)
     _hook_folders(counter)

@@ -12,8 +12,8 @@
 The production code does not know about failpoints: `engine.testing.chaos.failpoint_hooks` wraps the
 server's environment, its state machine, and the storage's files and folders. A file's kind follows
 from its name: `segment`, `opening`, `spare`, `taking` and `receiving` (snapshots under their
-temporary names), `snapshot`, and `member` (`engine.storage.member_dir`). A `rename` counts for the
-old name. `folder` is the folder of all these files.
+temporary names), `snapshot`, and `member` (`engine.storage.member_dir`). A `rename` has the kind of
+the file's old name. `folder` is the folder of all these files.
 
 The failpoints that kill a process are set at its start, or at any time through a
 `FailpointControl`.
@@ -59,11 +59,12 @@ BACKGROUND_WORK = {
     FinishSnapshot: "snapshot received",
     Maintain: "maintained",
 }
-"""Failpoint after each class of job of `engine.replica.server.RaftServer.work`."""
+"""For each class of background job that `engine.replica.server.RaftServer.work` runs, the failpoint
+that follows it."""
 ON_RECEIVE = {*MESSAGES, Submit, GetCount, Reconfigure, RequestTransfer}
-"""Message classes with a failpoint after a message was received."""
+"""Classes of the messages whose arrival is a failpoint."""
 ON_SEND = {*MESSAGES, Submitted, Count, AdminReply}
-"""Message classes with a failpoint after a message was sent."""
+"""Classes of the messages whose sending is followed by a failpoint."""
 FILE_OPERATIONS = {
     "create": ("opening", "spare", "taking", "receiving", "member"),
     "write": ("segment", "opening", "spare", "taking", "receiving", "member"),
@@ -153,7 +154,7 @@ class FailpointControl(Closeable):
         self._page[:4] = (number + 1).to_bytes(4, "little")
 
     def poll_armed(self) -> frozenset[Hit] | None:
-        """Return the armed failpoints if they have changed since the last call."""
+        """Return the armed failpoints if they have changed since the last call, or else None."""
         number, size = HEADER.unpack_from(self._page, 0)
         if number == self._last_armed:
             return None

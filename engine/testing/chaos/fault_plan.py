@@ -1,7 +1,7 @@
 """Fault kinds, schedules drawn from a seed, and plan files.
 
-A fault's kind names the action and, after a colon, its target: `pause:leader`. Everything else
-about the fault is drawn from its own seed, so it is the same fault in every plan.
+A fault's kind names the action and, after a colon, its target: `pause:leader`. Its random choices
+are drawn from the fault's own seed, so they do not depend on the rest of the plan.
 
 Grammar of a plan, version 1: one JSON object. Worked example::
 
@@ -181,7 +181,8 @@ def needs_shards(names: Iterable[str]) -> bool:
 def schedule(seed: int, kinds: Sequence[str], max_seconds: float) -> Iterator[Fault]:
     """Yield faults of all these kinds in random order, again and again, without end.
 
-    A fault lasts up to `max_seconds`. A kind without a target gets a random one each time.
+    A fault lasts up to `max_seconds`. A kind that names no target gets a random one each time.
+    Quiet periods are inserted at random.
     """
     rng = random.Random(f"nemesis {seed}")
 

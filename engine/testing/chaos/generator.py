@@ -68,8 +68,8 @@ class KeySet:
         self.acknowledged: list[str] = []
         self.unknown: list[str] = []
         self.refused: list[str] = []
-        """Unique values (tokens) of the writes that were acknowledged, that have an unknown
-        outcome, and that were refused."""
+        """`acknowledged`, `unknown` and `refused` list the writes with each outcome, by the unique
+        values (tokens) that they wrote."""
 
     def key(self, name: str) -> bytes:
         return PREFIX + f"{{{self.name}}}{name}".encode()

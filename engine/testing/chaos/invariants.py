@@ -1,7 +1,7 @@
 """Checks of a store besides linearizability: exactly-once writes and complete watches.
 
-Every write has a unique token such as `<c3.17>`, which is the value that it writes, or the end of
-it. So a watcher of all changes sees the outcome of each write, and a text that is only appended to
+Every write has a unique token such as `<c3.17>`, and the value that it writes ends with that token.
+So a watcher of all changes sees the outcome of each write, and a text that is only appended to
 lists its writes.
 
 This module has no sockets, threads or clock. All checks raise `WrongData` with an explanation;
@@ -83,7 +83,7 @@ class WatchChecker:
         """Revision of the last event."""
         self.events = 0
         self._keys: set[str] = set()
-        """Keys that have changed at this revision."""
+        """Keys that have changed at the revision of the last event."""
         self._unmatched: dict[tuple[int, str], str] = {}
         self._expected: dict[tuple[int, str], str] = {}
         self._order: list[tuple[int, str]] = []
@@ -115,7 +115,7 @@ class WatchChecker:
     def on_acknowledged(self, revision: int, key: str, token: str) -> None:
         """Handle an acknowledged write at this revision; the token is "" for a deletion.
 
-        Raises WrongData if the watcher has seen something else.
+        Raises WrongData if the watcher has missed the write, or has seen another value for it.
         """
         if (revision, key) in self._unmatched:
             self._check_value(revision, key, self._unmatched.pop((revision, key)), token)
@@ -143,7 +143,8 @@ class WatchChecker:
         self._check_skipped(1 << 63)
 
     def forget_tokens(self, tokens: Collection[str]) -> None:
-        """Forget tokens that will not appear again."""
+        """Free the memory for these writes, given by their unique tokens. The tokens must not
+        appear in any later event."""
         self._refused_tokens.difference_update(tokens)
         for token in tokens:
             self._write_revisions.pop(token, None)

@@ -5,10 +5,10 @@
         process.kill()
 
 The keeper is a new interpreter in a session of its own, so neither Ctrl-C nor a signal to the
-owner's process group reaches it, and the owner may have any threads. It imports modules once and
-then forks, which starts a replica in milliseconds. When the owner closes it or dies, it kills all
-its descendants and removes its two temporary folders, for data and for sockets. If the keeper is
-killed, its children are killed too, and `close` removes the folders.
+owner's process group reaches it, and forking is safe even if the owner has threads. The keeper
+imports modules once and then forks, which starts a replica in milliseconds. When the owner closes
+it or dies, it kills all its descendants and removes its two temporary folders, for data and for
+sockets. If the keeper is killed, its children are killed too, and `close` removes the folders.
 
 Owner and keeper (`keeper_process`) exchange one JSON array per packet over a socket pair::
 
@@ -117,12 +117,12 @@ class Keeper(Closeable):
     def run_program(
         self, command: Sequence[str], environment: Mapping[str, str], streams: Sequence[int]
     ) -> KeptProcess:
-        """Run any program with these descriptors as stdin, stdout and stderr. It leads a process
-        group. Raises UsageError if it cannot be started."""
+        """Start any program in a new process group, with the descriptors `streams` as its stdin,
+        stdout and stderr. Raises UsageError if it cannot be started."""
         return KeptProcess(self, self._start(streams, "run_program", command, dict(environment)))
 
     def check(self) -> None:
-        """Raise ConnectionFailed if the keeper has ended, and its children with it."""
+        """Raise ConnectionFailed if the keeper process has ended, which also ends its children."""
         self.request("reap")
 
     def _start(self, streams: Sequence[int | None], *request: Any) -> int:
@@ -208,7 +208,7 @@ class KeptProcess:
         return code
 
     def send_signal(self, number: int) -> None:
-        """Send a signal unless the process has exited. SIGSTOP has taken effect on return."""
+        """Send a signal unless the process has exited. For SIGSTOP, wait until it has stopped."""
         if self.poll() is None:
             self._keeper.request("send_signal", self.pid, number)
 

@@ -16,7 +16,7 @@ from engine.replica.disk_recovery import DiskRecovery
 
 
 def main() -> None:
-    """Let the replica of this process announce its new ID, and run it."""
+    """Run a replica in this process, and make it announce its new member ID to the others."""
     import runpy
 
     address, others, program = sys.argv[1:4]

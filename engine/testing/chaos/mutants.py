@@ -2,9 +2,9 @@
 
     python -m engine.testing.chaos.mutants no-fsync --i-am-testing kv serve …
 
-Checks that have never seen a broken store may be blind. Each mutant breaks one guarantee, and one
-fault makes that visible; then the chaos run must fail. Mutants are patches that are applied here:
-no server has a flag for them. Without `--i-am-testing` nothing is started.
+This tests whether the checks of a chaos run can detect a broken store. Each mutant breaks one
+guarantee, and a run with the fault that reveals it must fail. Mutants are patches that are applied
+here: no server has a flag for them. Without `--i-am-testing` nothing is started.
 """
 
 from __future__ import annotations

@@ -34,15 +34,16 @@ VOTERS_MIN = 3
 """Minimum number of voters: a group of two tolerates no failure, and could not change its members.
 """
 RESET_INTERVAL = 0.06
-"""Time between two resets: long enough for a handshake, so that there is a connection to break."""
+"""Time between two resets of a connection: long enough for a handshake, so that there is a
+connection to break."""
 RECOVERY_KILLS = 3
 JOURNAL_BYTES_MAX = 1 << 28
 """Journal size of a replica's disk after which the replica is killed, to empty the journal."""
 REPAIR_SECONDS = 20.0
 EXIT_SECONDS = 20.0
 DISK_FULL_SECONDS = 5.0
-"""Time for which a disk fault is awaited while the logs do not grow. If no replica is affected by
-then, the fault counts as having had no effect."""
+"""Time to wait for a disk fault to take effect once the replicas' logs have stopped growing. If no
+replica is affected by then, the fault counts as having had no effect."""
 EFFECT_ROUNDS_MAX = 10
 MESSAGE_FAULTS = LABRPC_UNRELIABLE._replace(request_duplicate=0.2, reply_duplicate=0.1)
 
@@ -295,7 +296,8 @@ class Nemesis:
         self.partition(others[:half], others[half:])
 
     def ring(self, _: str) -> None:
-        """Leave each member connected to just enough neighbours for a majority with itself."""
+        """Partition the members into a ring: each reaches only its nearest neighbours, just enough
+        of them to form a majority with it."""
         names = self.rng.sample(self.members, len(self.members))
         count, reach = len(names), (len(names) // 2 + 1) // 2
         for index, name in enumerate(names):
@@ -324,7 +326,7 @@ class Nemesis:
         self.group.proxy.delay("*", name, "both", seconds)
 
     def resets(self, target: str) -> Callable[[], None]:
-        """Reset connections, once before this returns and then repeatedly."""
+        """Reset the target's connections, and return a function that resets them again."""
         names = {"peers": self.group.names, "clients": self.clients}.get(target, ["*"])
 
         def reset() -> None:
@@ -469,7 +471,7 @@ class Nemesis:
         """Kill some members, then remove another one.
 
         The leader must refuse if the remaining members would have no running majority. The group
-        continues in both cases.
+        must keep serving whether or not the member is removed.
         """
         can_remove = self._can_remove(len(self.select_targets(target)))
         if can_remove and len(self.members) <= self.members_min:
@@ -516,16 +518,16 @@ ACTIONS: dict[str, Callable[[Any, str], Callable[[], None] | None]] = {
     name: getattr(ShardFaults if kind.sharded else Nemesis, name.replace("-", "_"))
     for name, kind in FAULT_KINDS.items()
 }
-"""The method for each kind of fault, which has the same name. It may return an action that is
-repeated while the fault lasts."""
+"""The method of `Nemesis` that injects each kind of fault, and is named after it. A method may
+return a function, which is then called repeatedly while the fault lasts."""
 
 
 # --- corruption of the files of a stopped replica -------------------------------------------------
 
 
 def flip_log(home: Path, rng: Random) -> list[str]:
-    """Flip one bit in the written part of the log, and return where; an empty log stays as it
-    is."""
+    """Flip one bit in the written part of a replica's log, and return a description of its place.
+    Do nothing if the log is empty."""
     written: list[tuple[Path, int]] = []
     for path in sorted((home / "log").iterdir()):
         if parse_segment_name(path.name) is not None:
@@ -539,7 +541,8 @@ def flip_log(home: Path, rng: Random) -> list[str]:
 
 
 def flip_snapshots(home: Path, rng: Random) -> list[str]:
-    """Flip a bit of the newest snapshot, and sometimes one of the older one; return where."""
+    """Flip a bit in a replica's newest snapshot, and sometimes in the one before it too. Return a
+    description of each place."""
     snapshots = [path for path in (home / "log").glob("snapshot-*") if not path.suffix]
     newest = sorted(snapshots, reverse=True)[: rng.choice((1, 1, 2))]
     return [_flip_bit(path, rng.randrange(path.stat().st_size), rng) for path in newest]

@@ -1,4 +1,4 @@
-"""Clusters of real processes for tests, with the fault proxy on every link.
+"""Clusters of real processes for tests, which connect to each other through the fault proxy.
 
     with Cluster(folder, seed=7) as cluster:
         cluster.start("views", "view", "serve")
@@ -7,11 +7,11 @@
         cluster.proxy.cut("s1", "views")
         cluster.kill("s1")
 
-A process has a name and listens at `address(name)`, but no client connects to that directly:
-`via(name)` returns the proxy's address for the link to each other process, also for processes that
-are not started yet. On exit, all processes are killed and reaped. A server that has crashed by
-itself makes the block fail with EngineError, even if it raised another exception, because other
-servers may have hidden the crash.
+A process has a name and listens at `address(name)`, but the other processes do not connect to that
+directly. `via(name)` returns the proxy addresses at which a process or a client reaches the others,
+even those that are not started yet. On exit, all processes are killed and reaped. A server that has
+crashed by itself makes the block fail with EngineError, even if it raised another exception,
+because other servers may have hidden the crash.
 
 A process that is started with a `power` (`engine.testing.chaos.power_loss`) has a disk that can
 fail, and `kill(name, power=True)` discards what it had not synced.
@@ -136,10 +136,10 @@ class Cluster(Closeable):
         return address.rpartition("/")[2]
 
     def via(self, source: str, destinations: Sequence[str] = ()) -> Mapping[str, str]:
-        """Return the proxy address from `source` to each server, by the server's address.
+        """Return a map from each server's address to the proxy address that `source` uses for it.
 
-        This is the `via` argument of clients. Without `destinations` it has all processes that were
-        named or started so far.
+        Clients take this map as their `via` argument. Without `destinations` it covers all
+        processes that were named or started so far. It is empty if the cluster has no proxy.
         """
         if self._proxy is None:
             return {}
@@ -164,8 +164,8 @@ class Cluster(Closeable):
         With `wait=False` it returns at once; call `await_start` before using the server.
         `reachable` are the processes that it may connect to (default: all that were named).
         `kill_at` are failpoints, and `program` replaces `engine`, both as in
-        `engine.testing.chaos.instrumented_process`. `power` records the folder that only this
-        process writes to.
+        `engine.testing.chaos.instrumented_process`. `power` records the process's writes for a
+        simulated power loss; no other process may write to its folder.
 
         Raises ConnectionFailed, with the process's stderr, if the process exits instead.
         """
@@ -340,7 +340,8 @@ def _create_socket_folder() -> str:
 
 
 def _is_ready_message(line: bytes) -> bool:
-    """Return whether this is the first line of a ready server (`engine.runtime.server_loop`)."""
+    """Return whether this is the line that a server prints once it is ready
+    (`engine.runtime.server_loop`)."""
     try:
         message = json.loads(line)
     except ValueError:

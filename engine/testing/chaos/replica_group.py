@@ -90,7 +90,8 @@ class ReplicaGroup(Closeable):
         self.program, self.program_arguments = program, tuple(program_arguments)
         self.factor = factor
         self.admin_seconds = admin_seconds
-        """Timeout of admin clients: a replica that is killed by the request never responds."""
+        """Timeout of admin clients. They need one because a replica that a request has killed never
+        responds."""
         self.powers: dict[str, PowerLoss] = {}
         self.controls: dict[str, FailpointControl] = {}
         self.traces: dict[str, str] = {}
@@ -146,7 +147,8 @@ class ReplicaGroup(Closeable):
         return self.folder / name
 
     def start(self, name: str, *, in_place_of: str = "", **options: Any) -> None:
-        """Start or restart a member, with additional `flags` and `options` for `Cluster.start`.
+        """Start or restart a member, with additional command-line `flags`. `options` are passed to
+        `Cluster.start`.
 
         With `in_place_of`, the member runs with its own data directory, but under the name and the
         addresses of that other process.
@@ -236,7 +238,8 @@ class ReplicaGroup(Closeable):
         return {address: self.proxy.link(client, name, address) for name, address in addresses}
 
     def admin_client(self, name: str) -> AdminClient:
-        """Return an admin client for this thread; it is closed when the member is killed."""
+        """Return a member's admin client, which is created on first use and closed when the member
+        is killed. Use it from one thread only."""
         if name not in self._admin_clients:
             kind = StoreAdminClient if self.verb == "kv" else AdminClient
             self._admin_clients[name] = kind(self.admin_address(name), timeout=self.admin_seconds)
@@ -258,7 +261,8 @@ class ReplicaGroup(Closeable):
             return None
 
     def statuses(self, names: Sequence[str] = ()) -> dict[str, Status]:
-        """Return the statuses of these members, or of all running ones."""
+        """Return the statuses of these members, by default of all running ones. Members that do not
+        respond are left out."""
         statuses = {name: self.status(name) for name in names or self.running()}
         return {name: status for name, status in statuses.items() if status is not None}
 
@@ -305,7 +309,7 @@ class ReplicaGroup(Closeable):
                     raise EngineError(reason) from error
 
     def current_leader(self, among: Sequence[str] = ()) -> str:
-        """Return the leader of the latest term, according to the members; "" if there is none."""
+        """Return the member that claims to lead with the highest term; "" if none claims to."""
         leaders = [(s.term, name) for name, s in self.statuses(among).items() if s.role == "leader"]
         return max(leaders, default=(0, ""))[1]
 

@@ -68,7 +68,7 @@ LOGS_MAX = 500
 """Number of log files kept from ended processes; a run of a day has a hundred thousand."""
 SPARE_REPLICAS = 1
 PINNED_WATCHERS = 2
-"""Number of replicas with a watcher of their own; one more watcher may use all replicas."""
+"""Number of watchers that are each pinned to one replica. One more watcher may use all replicas."""
 FATAL_LOG_MESSAGES = ("Traceback (most recent call last)", "Fatal Python error", "is in quarantine")
 """Messages that no replica may ever log, whatever the fault."""
 PARTITION_FAULTS = [name for name, kind in FAULT_KINDS.items() if kind.partitions]
@@ -78,10 +78,10 @@ OnProgress = Callable[[str], None]
 class RunConfig(Record):
     """Configuration of a run.
 
-    `faults` may be endless: they end after `seconds`, or, if that is 0, when there are no more.
-    `fault_kind_count` is the number of different kinds among them. `unsafe` names a mutant of
-    `engine.testing.chaos.mutants`. `factor` multiplies all timeouts, for slow machines. With
-    `sharded` the replicas are the first group of a sharded store, which some faults need.
+    `faults` may be an endless iterator. The run injects them for `seconds`, or all of them if
+    `seconds` is 0. `fault_kind_count` is the number of different kinds among them. `unsafe` names a
+    mutant of `engine.testing.chaos.mutants`. `factor` multiplies all timeouts, for slow machines.
+    With `sharded` the replicas are the first group of a sharded store, which some faults need.
     """
 
     folder: str
@@ -117,8 +117,8 @@ class ChaosRun:
         self._prepare_folder()
 
     def _prepare_folder(self) -> None:
-        """Create the folder. Raises RefusedError if it is not empty, UsageError if it is in
-        memory."""
+        """Create the run's folder. Raises RefusedError if it is not empty, and UsageError if it is
+        on an in-memory file system."""
         existed = self.folder.exists()
         try:
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -382,8 +382,8 @@ class ChaosRun:
     # --- shutdown --------------------------------------------------------------------------------
 
     def _stop_threads(self, clients: list[WorkloadClient]) -> None:
-        """Stop the clients, then the checker, and last the watchers, so that no thread gets new
-        work after its end."""
+        """Stop the clients, then the checker, and last the watchers, so that no thread is handed
+        work after it has ended."""
         shared, factor = self.shared, self.config.factor
         failed = bool(shared.violations or shared.thread_errors or self.stopped)
         self.stop_event.set()
@@ -477,8 +477,8 @@ class ChaosRun:
     def _check_traffic(self) -> None:
         """Raise Undecided if there were too few operations or faults.
 
-        The minimum depends on the duration of the run. For a replayed plan it is the planned
-        duration of its faults, because the rest of the time depends on the machine.
+        The minimum depends on the duration of the run. For a replayed plan, only the planned
+        duration of the faults counts, because the rest of the time depends on the machine.
         """
         partitions = [fault for fault in self.injected_faults if fault.name in PARTITION_FAULTS]
         partitioned = sum(fault.seconds for fault in partitions) >= PARTITION_SECONDS_MIN

@@ -1,7 +1,7 @@
 """Faults of sharded stores: moves, empty and swapped folders, and a lost controller.
 
-The nemesis calls the method with the name of a fault, and heals it. Each fault begins when every
-group serves exactly its own shards.
+`Nemesis` injects a fault by calling the method of the same name, and heals it afterwards. Each
+fault begins when every group serves exactly its own shards.
 
 The faults also check availability. During a cancelled move, or while one group is missing, the
 intact group must serve. While folders are swapped, the first group must serve, unless the target is
@@ -21,7 +21,7 @@ from engine.waiting import pause
 MOVE_SECONDS = 0.2
 """Time within which most of the moves that were ordered together end on an idle machine."""
 GROUPS = {"first": FIRST, "other": OTHER}
-"""Number of the group that each target of a fault refers to."""
+"""Number of the replica group that each fault target, "first" or "other", names."""
 
 
 class ShardFaults:
@@ -107,9 +107,9 @@ class ShardFaults:
         replica of the first group.
 
         The old owner has not learnt yet that the new owner serves the shard. After the swap, its
-        question about this reaches a replica of its own group. It must not take that answer as
-        permission to serve the shard again. With the target `all`, the other replicas of the first
-        group stay down.
+        request for the state of the move reaches a replica of its own group. The old owner must not
+        take the answer as permission to serve the shard again. With the target `all`, the other
+        replicas of the first group stay down.
         """
         store, source = self.store, OTHER if target == "all" else FIRST
         store.rebalance()

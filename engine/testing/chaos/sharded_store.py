@@ -7,11 +7,12 @@
         store.settle()
 
 Shards move from the group under test to the other group and back. The other group and the
-controller have a single replica each: the group under test is both the old and the new owner, so
-its leader fails in both roles.
+controller have a single replica each. That is enough, because the group under test both gives and
+receives shards, so its leader fails in both roles.
 
 The processes are started with `engine kv serve`, which does not check whose folder it is given. So
-only the identities in the protocol protect the store from empty and swapped folders.
+only the identities that groups and controller send in their messages protect the store from empty
+and swapped folders.
 """
 
 from __future__ import annotations
@@ -110,7 +111,8 @@ class ShardedStore(Deployment, Closeable):
         self.other.close()
 
     def _retry(self, attempt: Callable[[], Result]) -> Result:
-        """Repeat a request while a leader is not elected yet, or changes."""
+        """Call `attempt`, and retry until the timeout if it fails to connect or has an unknown
+        outcome, as it does during an election."""
         deadline = Deadline(self._timeout, POLL_SECONDS)
         while True:
             try:
@@ -129,7 +131,8 @@ class ShardedStore(Deployment, Closeable):
         return resolve_cluster(",".join(map(group.admin_address, group.running() or group.names)))
 
     def endpoints(self, part: int) -> GroupEndpoints:
-        """Return the endpoints of all replicas, also of those that may be added later."""
+        """Return the endpoints of all replicas of a group or of the controller, including spare
+        ones that may be added later."""
         group = self.parts[part]
         clients = tuple(map(group.client_address, group.names))
         return GroupEndpoints(clients, tuple(map(group.cluster.address, group.names)))

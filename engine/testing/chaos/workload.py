@@ -55,7 +55,7 @@ MAYBE = "maybe"
 
 
 class SharedState:
-    """The state that clients, watchers and the checker share, for any thread.
+    """The state that clients, watchers and the checker share. Any thread may use it.
 
     The first violation ends the run. Each shard has its own revisions; a store that is not sharded
     counts as one shard.
@@ -73,13 +73,14 @@ class SharedState:
         self.stop_event = stop_event
         self.violations: list[Violation] = []
         self.undecided: list[Undecided] = []
-        """Histories that could not be checked, which do not end the run."""
+        """One error for each history that could not be checked. These errors do not end the run."""
         self.thread_errors: list[BaseException] = []
         """Unexpected errors in threads."""
         self.acknowledged: Counter[str] = Counter()
         self.unknown: Counter[str] = Counter()
         self.refused: Counter[str] = Counter()
-        """Number of operations by kind; refused ones were certainly not executed."""
+        """`acknowledged`, `unknown` and `refused` count the operations with each outcome, by kind.
+        Refused ones were certainly not executed."""
         self.refused_for_space = 0
         self.partitioned_reads = 0
         """Number of reads that were answered during partitions."""
@@ -208,7 +209,8 @@ def was_applied(entry: Operation) -> bool:
 
 
 def update_last_seen(key_set: KeySet, entry: Operation, operation: GeneratedOperation) -> None:
-    """Store the values in a result, so that later operations can compare with them."""
+    """Remember the values that an operation's result shows, so that later conditional writes can
+    expect them."""
     result = entry.result
     if entry.kind == "get":
         key_set.last_seen[entry.argument] = result or (None, 0, 0)
@@ -229,7 +231,8 @@ def update_last_seen(key_set: KeySet, entry: Operation, operation: GeneratedOper
 
 
 class StoreThread:
-    """A thread with a `Store`, which begins at once; a violation or an error in it ends the run."""
+    """A thread with its own `Store` client. It starts as soon as it is created, and a violation or
+    an error in it ends the run."""
 
     def __init__(
         self, shared: SharedState, servers: Sequence[str], via: Mapping[str, str], timeout: float

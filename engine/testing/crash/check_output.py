@@ -7,7 +7,7 @@ import re
 from typing import BinaryIO
 
 END_BYTES = 4096
-"""Number of bytes that are kept from the start, and from the end, of a long output."""
+"""Number of bytes that are kept at each end of a long output."""
 LINES_SHOWN, LINE_LENGTH = 4, 300
 GAP = " ..."
 TRACEBACK = "Traceback (most recent call last):\n"

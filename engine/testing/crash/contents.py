@@ -16,7 +16,7 @@ ZERO_PAGE, ZERO_CHUNK = bytes(PAGE_BYTES), bytes(CHUNK_BYTES)
 
 
 class Contents:
-    """The bytes of a file, stored as pages of which those with only zeros are left out.
+    """The bytes of a file, stored page by page. Pages that contain only zeros are left out.
 
     It supports `len`, slicing, equality and hashing. Objects are shared, so only the code that
     created one may modify it.

@@ -53,8 +53,8 @@ class Crash(Record):
 
     @property
     def cuts_write(self) -> bool:
-        """Return whether the crash is a kill in the middle of the write `point`, instead of after
-        it."""
+        """Return whether the crash is a kill in the middle of a write, which is operation number
+        `point`, instead of after it."""
         return self.kind == KILL and bool(self.node)
 
 
@@ -123,9 +123,10 @@ class CrashStates:
         """Yield crashes and their states, starting with the operations that matter most for a
         sample.
 
-        A replay can only go forward, so the operations are taken in batches, each about as large as
-        the limit of states still allows. Kills yield few states per operation. So if the limit may
-        be reached, a larger batch with only kills comes first.
+        A replay can only go forward, so the operations are taken in batches, with one replay for
+        each. A batch has about as many operations as the limit of states still allows. If that
+        limit may be reached, the first batch tries only kills. They yield few states each, so it
+        can cover more operations.
         """
         limit, only = self._settings.max_states, self._settings.only
         points, visited = self._points_by_priority()[: 2 * limit], 0
@@ -154,9 +155,9 @@ class CrashStates:
         """Return the numbers of all operations after which a crash can happen, in the order for
         sampling.
 
-        The source lines that made the operations take turns. Within a line, the contexts of an
-        operation (such as the preceding verb) take turns too, rare ones first. So even a small
-        sample includes the unusual operations.
+        The order alternates between the source lines that made the operations. Among those of one
+        line, it alternates between contexts, such as the kind of the preceding operation, with rare
+        ones first. So even a small sample includes the unusual operations.
         """
         rng = Random(self._settings.seed)
         sites = defaultdict[object, dict[object, list[int]]](dict)
@@ -237,7 +238,7 @@ def _ends_first(points: list[int], rng: Random) -> list[int]:
 
 
 def _in_turns(queues: Iterable[list[int]]) -> list[int]:
-    """Return the first point of each queue, then the second of each, and so on."""
+    """Interleave the queues: return the first item of each, then the second of each, and so on."""
     turns = sorted((turn, i, p) for i, one in enumerate(queues) for turn, p in enumerate(one))
     return [point for *_, point in turns]
 

@@ -24,8 +24,8 @@ ANY_NAME = "*"
 
 
 class Failure(Record):
-    """An error, a short write or a signal that can be injected into operations with one of the
-    `verbs`."""
+    """An error, a short write or a signal that can be injected. `verbs` lists the kinds of file
+    operations that it applies to."""
 
     kind: str
     text: str
@@ -47,16 +47,16 @@ FAILURES = (
 )
 
 Call = tuple[str, str]
-"""Identifies a file operation across runs: its verb, and the pattern of its file's path. The
-pattern is `ANY_NAME` if the path differs between runs."""
+"""Identifies a file operation across runs: its verb (such as "write"), and the pattern of its
+file's path. The pattern is `ANY_NAME` if the path differs between runs."""
 Place = tuple[Call, str, int]
 """A place in the program at which a failure can be injected: a `Call`, its source file, and its
 line. If the source is unknown, the program's name replaces the file."""
 
 
 class Injection(Record):
-    """A failure and the operation to inject it into: the one that matches `call` after `earlier`
-    other operations have matched."""
+    """A failure and the operation to inject it into. The first `earlier` operations that match
+    `call` are skipped, and the next one is hit."""
 
     failure: Failure
     call: Call
@@ -95,8 +95,8 @@ def target_of(operation: FileOperation) -> str:
 def call_of(operation: FileOperation, stable_names: Container[str]) -> Call:
     """Return the verb and the file name that identify an operation across runs.
 
-    A sync of only a range gets the verb "", so that no failure is injected into it. It is the
-    second half of a write with O_SYNC, or else an `msync`.
+    A sync of only a range gets the verb "", so that no failure is injected into it. Such a sync
+    comes from a write with O_SYNC, or from `msync`.
     """
     is_range = operation.verb == "sync" and operation.steps[0][2] is not None
     return "" if is_range else operation.verb, name_of(target_of(operation), stable_names)

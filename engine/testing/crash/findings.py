@@ -234,8 +234,8 @@ class Diagnosis:
         """Return whether each of these crashes loses the name of a new file although that file was
         fsynced.
 
-        A crash with a mixture of losses counts if a simpler crash in the list has the same point or
-        leaves the same state.
+        A crash that mixes several losses also qualifies if a simpler crash in the list happens
+        after the same operation, or leaves the same state.
         """
         numbers, simple = self._states.numbers, [crash for crash in crashes if crash.lost_from]
         points, states = {crash.point for crash in simple}, {numbers[crash] for crash in simple}

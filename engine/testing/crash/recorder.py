@@ -56,8 +56,8 @@ class Recorder(MountBorder):
     several runs. It installs a SIGIO handler in its process. All methods raise Undecided if the
     recording cannot be right.
 
-    Without `output`, the recording is good only for simulating a crash at its end, because stores
-    into large mappings are then not ordered among the operations on other files.
+    Without `output`, writes through large memory mappings are not recorded in order with the
+    operations on other files. The recording is then good only for simulating a crash at its end.
     """
 
     verbs = frozenset(call.verb for call in CALLS.values()) - {"look", "own"}
@@ -262,7 +262,8 @@ class Recorder(MountBorder):
             self._mapped[node] = os.open(path, os.O_RDONLY)
 
     def _watch_unprotected(self, call: StoppedCall) -> None:
-        """Watch the files whose mappings `mprotect` makes writable."""
+        """Start scanning the files for changes whose memory mappings an `mprotect` call makes
+        writable."""
         if self._has_read_only_mappings:
             for path, _ in mapped_files(call):
                 if node := self._node_at(path):
@@ -403,8 +404,8 @@ class Recorder(MountBorder):
     def _commit(
         self, verb: str, node: int, printed: tuple[int, int], path: str = "", new_path: str = ""
     ) -> None:
-        """Combine the steps that were recorded since the last operation into a new operation, if
-        there are any."""
+        """Add an operation to the recording, made of the tree changes (`Step`) since the last
+        operation. Do nothing if there were no changes."""
         if not self._steps:
             return
         if len(self.operations) == OPERATIONS_MAX:
@@ -426,7 +427,7 @@ class Recorder(MountBorder):
         return self._nodes.get(inode_of(stats), 0) if (stats := _stat(path)) else 0
 
     def _path(self, node: int) -> str:
-        """Return the latest name of a node."""
+        """Return the latest path of a file or folder, relative to the recorded folder."""
         names: dict[int, str] = {}
         while node != ROOT and node not in names:
             names[node], node = self._names[node][::-1]

@@ -130,7 +130,7 @@ class RecordedRun(Record):
 
 
 def descriptors_within(folder: str) -> dict[int, str]:
-    """Return the files of a folder that this process has open."""
+    """Return the path of each file within `folder` that this process has open, by descriptor."""
     found = {}
     for name in os.listdir("/dev/fd"):
         with suppress(OSError):
@@ -164,8 +164,8 @@ class _LookObserver(ConsumptionObserver):
 class Sandbox:
     """Runs the program or the check on a private copy of the user's folder, on request of the test.
 
-    Each request calls one of the public methods. In a state that is passed to them, a file whose
-    contents are None has the same contents as in `tree`.
+    Each request calls one of the public methods. In a `State` that is passed to a method, None in
+    place of a file's contents stands for its contents in `tree`.
     """
 
     def __init__(self, settings: CrashSettings, tree: Tree, cwd: str, stdin: int, own: str) -> None:

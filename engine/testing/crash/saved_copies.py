@@ -55,8 +55,8 @@ def is_empty_folder(path: str) -> bool:
 
 
 def copy_to(path: str, copy: str) -> None:
-    """Copy a link, a folder, or a file with its holes. Raises OSError, also if the file would take
-    half of the free space."""
+    """Copy a symbolic link, a folder or a file, and keep sparse files sparse. Raises OSError, for
+    example if a file would take over half of the free space."""
     stats = os.lstat(path)
     if stat.S_ISLNK(stats.st_mode):
         os.symlink(os.readlink(path), copy)
@@ -141,8 +141,8 @@ def put_back(store: str) -> None:
 
 
 def _marked(store: str, suffix: str) -> list[tuple[str, str]]:
-    """Return sorted pairs (original path, path of its copy) from the backup folder, for those
-    entries where the copy's path plus `suffix` exists."""
+    """Return the backups that have a marker file with this suffix, as sorted pairs (original path,
+    path of the copy)."""
     names = os.listdir(store) if os.path.isdir(store) else []
     copies = [f"{store}/{name.removesuffix(MARK)}" for name in names if name.endswith(MARK)]
     return sorted((os.readlink(one + MARK), one) for one in copies if os.path.lexists(one + suffix))

@@ -67,7 +67,8 @@ class Stacks(Closeable):
 
 @lru_cache(maxsize=1024)
 def _users_frame(program: str, stack: bytes) -> Source:
-    """Return the innermost frame of the user's own code, or else of an installed package."""
+    """Return the innermost frame of a stack dump that is in the user's own code. If there is none,
+    take one in an installed package, and failing that in the standard library."""
     frames = []
     for file, line, function in re.findall(FRAME, stack.decode("unicode_escape", "replace")):
         if os.path.dirname(file) == os.path.dirname(__file__):

@@ -1,4 +1,4 @@
-"""Runs a program under ptrace, and shows an observer the calls at which a seccomp filter stops.
+"""Runs a program under ptrace, and shows an observer the system calls that a seccomp filter picks.
 
 Calls whose result the observer wants are executed one at a time, in all threads and processes, so
 the order of the recording is the real one.

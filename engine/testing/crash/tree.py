@@ -44,7 +44,7 @@ class Undecided(OutcomeUnknown):
 
 
 class Source(Record):
-    """The program that made an operation, and its line of Python if it has one."""
+    """The program that made a file operation and, for a Python program, the source line."""
 
     program: str = ""
     file: str = ""
@@ -146,8 +146,8 @@ class Tree:
         return stat.S_ISREG(self.attributes[node][0])
 
     def walk(self, other: Mapping[int, dict[str, int]] = {}) -> Iterator[tuple[str, int]]:
-        """Yield (relative path, node ID) of every file and folder. For the folders in `other`, its
-        entries are used instead of the tree's."""
+        """Yield (relative path, node ID) of every file and folder. `other` maps folders to entries
+        that are used instead of those in the tree."""
         waiting = [("", ROOT)]
         while waiting:
             path, node = waiting.pop()

@@ -106,7 +106,8 @@ def _cause(first: dict[str, Any], others: list[list[Step]]) -> str:
 
 
 def _difference(ours: list[Step], theirs: list[Step]) -> tuple[str, str] | None:
-    """Return the method at which two replays begin to differ, and a description."""
+    """Return the method at which two replays begin to differ, and a description of the difference.
+    Return None if they agree."""
     unchecked: set[str] = set()
     for (method, outcome, state), other in zip(ours, theirs, strict=True):
         unchecked.add(method)
@@ -143,7 +144,12 @@ class Replay:
         self._calls: Sequence[Operation] = [operations[n] for n in model.order_of(operations)]
 
     def run(self, *, observes: bool = False, reloads: bool = False) -> list[Step]:
-        """Run all calls on a new object."""
+        """Replay all calls on a new object, and return a `Step` for its construction and for each
+        call.
+
+        With `observes`, also fill in `reads` and `changes`. With `reloads`, save and load the
+        object each time its state is checksummed.
+        """
         definition, profile = self.definition, self._on_call if observes else None
         outside = OutsideState(definition)
         sys.setprofile(profile)
@@ -172,8 +178,8 @@ class Replay:
         return {name: self._checksum(one) for name, one in values.items()}
 
     def _checksum(self, value: Any) -> int:
-        """Return the checksum of a value, or of its `repr` without an address if it is
-        unsupported."""
+        """Return the checksum of a value. If the class's codec cannot encode it, use its `repr`
+        without the memory address."""
         try:
             return crc_of(self.definition.codec.plain(value, any_depth=True))
         except UnsupportedValue:

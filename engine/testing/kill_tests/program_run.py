@@ -45,8 +45,8 @@ second."""
 REQUEST_COUNTERS = ("read_requests", "write_requests", "rejected")
 MOVED_SHARDS, MOVE_SECONDS = 3, 60
 CALM_SECONDS = 0.1
-"""Time without a fault after each recovery, in which clients reconnect; it counts as a part of
-the recovery."""
+"""Pause after the store has recovered from a fault, so that clients can reconnect. It counts as a
+part of the recovery."""
 POLL_SECONDS = 0.03
 STOP_SECONDS = 3.0
 """Time that the program has to end by itself after Ctrl-C."""
@@ -274,7 +274,8 @@ class ProgramRun:
         self._store.leader(group)
 
     def _move_shards(self, source: int, rng: Random) -> None:
-        """Order that the fullest shards of a group move to another one."""
+        """Ask the controller to move the shards with the most keys from the group `source` to a
+        random other group."""
         from engine.shards.deployments.local_store import LocalDeployment
 
         deployment = LocalDeployment(self._store.cluster)

@@ -53,7 +53,8 @@ REDIS_MODULES = ("engine.redis.gateway",)
 
 
 def choose_seed() -> int:
-    """Return the seed in the environment, or a random one. Raises UsageError."""
+    """Return the seed in `$ENGINE_SEED`, or a random one if that is not set. Raises UsageError if
+    it is not a number."""
     text = os.environ.get(SEED_VARIABLE)
     if text and not text.isdecimal():
         raise UsageError(f"{SEED_VARIABLE} is {text!a}: set it to a number.")
@@ -86,16 +87,16 @@ class TemporaryStore(Closeable):
     that undoes a group's last fault returns once the group has recovered.
 
     **Faults of clients** that take a `prefix`, such as `drop_reply`, return at once. The fault hits
-    the next suitable request that has a key with this prefix. If there was none, the end of the
-    `with` block gives a warning.
+    the next suitable request that has a key with this prefix. If no such request has come by the
+    end of the `with` block, a warning is issued.
 
     All methods block, are thread-safe, and raise `EngineError` on failure. A coroutine calls them
     through `asyncio.to_thread`. A forked child may use the store, but not control it. In a
     notebook, leave out `with` and call `close`; interrupting a cell does not stop the store.
 
     If a replica has crashed, other than by SIGKILL or SIGTERM, the end of the `with` block raises
-    `EngineError`, chained to any exception of the block. Ctrl-C and an exit with a failure only get
-    a note.
+    `EngineError`, chained to any exception of the block. If the block ends by Ctrl-C or a failing
+    `SystemExit`, that exception propagates instead, with the crash added as a note.
     """
 
     _replica_flags: tuple[str, ...] = ()
@@ -277,7 +278,8 @@ class TemporaryStore(Closeable):
         return variables
 
     def replicas(self, group: int | None = None) -> list[int]:
-        """Return the numbers of all replicas, or of those of a group; 0 is the shard controller."""
+        """Return the numbers of all replicas, or of those in one group. Group 0 is the shard
+        controller."""
         groups = self.groups.values() if group is None else [self._group(group)]
         return [int(name) for one in groups for name in one.names]
 
@@ -439,11 +441,11 @@ class TemporaryStore(Closeable):
         self._engine_arm(aim.LATE_WRITE, prefix)
 
     def pause_program(self, pid: int, prefix: str | bytes = "") -> None:
-        """Pause a child process with SIGSTOP when it next sends a request while it holds a lease.
-        It is resumed once that lease has expired.
+        """Pause a child process with SIGSTOP when it next sends a request for a key with this
+        prefix while it holds a lease. The process is resumed once that lease has expired.
 
-        `pid` must be a process that yours has started. Only the last `pid` given to this method or
-        to `kill_program` counts.
+        `pid` must be a process that the calling process has started. Only the last `pid` given to
+        this method or to `kill_program` counts.
         """
         self._engine_arm(aim.PAUSE, prefix, pid)
 

@@ -6,16 +6,16 @@ the core from that value, runs it once, and reads the state back. Anything that 
 is left out, in a way that loses no behaviour:
 
 * The model checker decides when a timer expires, at any node, no matter when it was set.
-* No follower has recent contact with a leader, and no leader has recent contact with a quorum.
-  Either would make a node ignore vote requests without a reply, which equals their loss, and any
-  message may be lost.
+* No follower has recent contact with a leader, and no leader has recent contact with a quorum. Such
+  contact would only make a node ignore vote requests. That is the same as losing them, which the
+  search tries anyway.
 * A leader sends a heartbeat to a follower when the model checker decides so.
 * A candidate does not repeat its requests: they would be duplicates.
 * Network and disk delays only determine how many messages with entries a leader has in flight to a
   follower. That number is one of the search bounds instead.
 
-A leader without responses steps down when its election timer expires: until then it would only be
-silent. There are no snapshots, reads, or membership changes.
+A leader that gets no responses steps down when its election timer expires; before that, it would
+only stay silent. The model has no snapshots, reads, or membership changes.
 """
 
 from __future__ import annotations
@@ -117,9 +117,9 @@ class WriteGroup(Record):
 class NodeState(Record):
     """State of a node.
 
-    `state_group` is the number of the pending group with the term and vote, from 1; 0 if they are
-    durable. `role` is (FOLLOWER,), (CANDIDATE, is_pre_vote, votes) or (LEADER, first entry of the
-    term, progress).
+    `state_group` is the position, from 1, of the pending `WriteGroup` that stores the node's term
+    and vote; it is 0 if they are durable. `role` is (FOLLOWER,), (CANDIDATE, is_pre_vote, votes) or
+    (LEADER, first entry of the term, progress).
     """
 
     node_id: int
@@ -138,7 +138,8 @@ class NodeState(Record):
         return self.disk_after_crash(len(self.pending)).entries
 
     def disk_after_crash(self, groups: int) -> DurableState:
-        """Return the disk after a power loss that this many pending groups survive."""
+        """Return the disk after a power loss in which only the first `groups` pending groups of
+        writes survive."""
         disk = self.disk
         for group in self.pending[:groups]:
             disk = disk.with_records(group.records)
@@ -157,7 +158,7 @@ class NodeState(Record):
 
 
 def format_log(log: Sequence[Entry]) -> str:
-    """Format the terms of the entries, and their commands."""
+    """Return a log as text, with the term and the command of each entry."""
     return str([f"{e.term}:{e.body.decode()}" if e.body else f"{e.term}" for e in log])
 
 
@@ -188,9 +189,9 @@ class StepOptions(Record):
 
 
 def unknown_fields(part: object) -> set[str]:
-    """Return the attributes in which an object of the Raft core differs from `STATE_FIELDS` and
-    `IGNORED_FIELDS`. An unlisted attribute could make the search treat two different states as
-    equal."""
+    """Return the attributes of a Raft core object that neither `STATE_FIELDS` nor `IGNORED_FIELDS`
+    lists, and the listed ones that it lacks. An unlisted attribute could make the search treat two
+    different states as equal."""
     kind = type(part)
     names = set(kind.__slots__) if hasattr(kind, "__slots__") else set(vars(part))
     return names ^ {*STATE_FIELDS[kind].split(), *IGNORED_FIELDS[kind].split()}
@@ -304,8 +305,8 @@ def freeze_timers(raft: Raft, options: StepOptions) -> None:
 
 
 def can_campaign(node: NodeState) -> bool:
-    """Return whether the election timer can expire: a candidate's own vote must be durable
-    first."""
+    """Return whether a node's election timer can expire. A candidate's timer cannot until its vote
+    for itself is durable."""
     kind, *rest = node.role
     return kind != CANDIDATE or rest[0] or any(number == node.node_id for number, _ in rest[1])
 
@@ -400,8 +401,8 @@ def _find_problem(
     log: DurableState,
     promises: Sequence[Message],
 ) -> str:
-    """Return a description of the first violated invariant, or "". `log` contains all that was
-    written."""
+    """Return a description of the first violated invariant, or "". `log` is the node's disk with
+    all writes applied, synced or not."""
     old_log, new_log = before.entries(), log.entries
     committed, synced = before.commit_index, delayed.synced_index
     still_leads = 0 < before.led_term() == delayed.led_term()

@@ -16,7 +16,7 @@ After each step these invariants of Raft must hold (Ongaro and Ousterhout 2014, 
 
 The first counterexample found is one with the fewest steps. States that differ only in node names
 count as one. A node's behaviour depends on its state alone, so the core runs once for each state
-and event, and the search works with numbers.
+and event, and the search itself handles only the numbers that stand for states and messages.
 
 A message to a full network is lost, as any message may be. With `losses`, the search tries every
 loss that keeps the network within its bound. A message that can have no effect any more is removed.
@@ -216,8 +216,9 @@ class ModelChecker:
                 yield Transition(child, node_index, event, renaming, "")
 
     def _fit_network(self, messages: list[int]) -> Iterable[Sequence[int]]:
-        """Return the messages that the network holds: the first ones, or with `losses` any
-        combination that fits."""
+        """Return the possible selections of `messages` that stay in a network of limited capacity.
+        With `losses` these are all combinations that fit; otherwise only the first messages stay.
+        """
         limit = self.bounds.in_flight
         if len(messages) <= limit:
             return (messages,)
@@ -263,7 +264,8 @@ class ModelChecker:
     def _message_pairs(
         self, budget: int, messages: list[int]
     ) -> Iterator[tuple[int, int, int, list[int]]]:
-        """Return the pairs of messages for the same node, in either order."""
+        """Yield the events in which two messages arrive together at one node, in either order. Each
+        is (node's position, event, budget, remaining messages)."""
         table = self.table.messages
         for first, second in dict.fromkeys(permutations(messages, 2)):
             node_index = table[first][0].to - 1
@@ -326,8 +328,8 @@ class ModelChecker:
     def _check_history(
         self, decided: int, previous: int, node_index: int, nodes_after: list[int]
     ) -> tuple[int, str]:
-        """Check the history after a step of the node at this position; return (new history,
-        problem)."""
+        """Call `check_history` for a step of the node at `node_index`, and cache the result. Return
+        the number of the new commit history, and the violated invariant or ""."""
         key = (decided, previous, node_index, *nodes_after)
         result = self._checked.get(key)
         if result is None:
@@ -341,7 +343,8 @@ class ModelChecker:
     # --- counterexample --------------------------------------------------------------------------
 
     def _counterexample(self, number: int, last: Transition) -> tuple[str, ...]:
-        """Return the steps that lead to the state of this number, and the step after it."""
+        """Return a description of each step from the initial state to the state with this number,
+        and then of the step `last`."""
         path = [number]
         while path[-1]:
             path.append(self.parents[path[-1]])

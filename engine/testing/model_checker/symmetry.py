@@ -19,7 +19,8 @@ from engine.testing.model_checker.node_state import MEMBERS, NodeState, rename_m
 
 RENAMINGS = [(0, *names) for names in permutations(MEMBERS)]
 POSITIONS = [tuple([name - 1 for name in names[1:]]) for names in RENAMINGS]
-"""New position of the node at position i, for each renaming."""
+"""For each renaming of the nodes, a tuple whose item i is the new position of the node at position
+i."""
 
 
 def _order_pattern(first: int, second: int, third: int) -> tuple[bool, ...]:
@@ -53,8 +54,8 @@ SORTING_RENAMINGS = _sorting_renamings()
 
 
 class CommitHistory(Record):
-    """The terms that have had a leader and the entries that were committed on the way to a
-    state."""
+    """What has happened on the path to a state: which terms have had a leader, and which entries
+    were committed."""
 
     led_terms: tuple[int, ...]
     """Terms that had a leader, in order."""

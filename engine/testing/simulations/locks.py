@@ -110,7 +110,8 @@ class LockCluster(ClientCluster):
             self.queue.schedule_within(period, self.kill_named, "backup")
 
     def _may_crash(self, process: Process) -> bool:
-        """Return whether this is the server that the plan kills, and the other one is running."""
+        """Return whether a process may crash now: it must be the server that this seed kills, and
+        both servers must be running."""
         return process.name == self.plan["crash"] and self._both_alive()
 
     def _both_alive(self) -> bool:
@@ -145,8 +146,8 @@ class LockCluster(ClientCluster):
         self.queue.schedule(100 * MILLISECOND, self.heal)
 
     def _pause_process(self) -> None:
-        """Pause a process for less than the backup's disconnect grace: a longer pause would rightly
-        count as a failure."""
+        """Pause a random process, for less time than the backup waits before it takes over. A
+        longer pause would rightly count as a failure."""
         name = self.queue.rng.choice(sorted(self.processes))
         self.counters["paused"] += 1
         self.processes[name].pause(self.queue.rng.randrange(150 * MILLISECOND))
@@ -191,7 +192,8 @@ def response_before_acknowledgement(original: Any, self: LockServer, now: Nanos)
 
 @MUTANTS.patch(LockServer, "_apply_forwarded")
 def applied_out_of_order(_: object, self: LockServer, link: Link, forward: Forward) -> None:
-    """Apply forwarded operations in their order of arrival, except duplicates."""
+    """Apply forwarded operations in their order of arrival instead of the primary's order.
+    Duplicates are still skipped."""
     for operation in forward.operations:
         if self.sessions.classify(operation.client, operation.sequence) == NEW:
             self._apply(operation)
@@ -217,8 +219,8 @@ def paused_primary_serves_alone(*_: object) -> None:
 def forward_acknowledged_but_not_applied(
     _: object, self: LockServer, link: Link, forward: Forward
 ) -> None:
-    """Acknowledge forwarded operations after the backup has taken over, so that the primary never
-    notices."""
+    """Let a backup that has taken over still acknowledge forwarded operations, so that the old
+    primary never notices the takeover."""
     last = forward.first + len(forward.operations) - 1
     self._sends.append(Send(link, ForwardAck(last)))
 

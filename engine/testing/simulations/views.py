@@ -92,7 +92,7 @@ class SimulatedServer:
 
     @property
     def is_primary(self) -> bool:
-        """Return whether it serves as primary."""
+        """Return whether this server acts as the primary."""
         is_assigned = primary_of(self.view) == self.identity
         return is_assigned and self.complete_view == self.acknowledged_view == self.view.number
 
@@ -169,7 +169,8 @@ class ViewCluster(PlannedCluster):
             self.queue.schedule(self.plan["fill"], self._copy_to_backup, server)
 
     def _check_single_primary(self) -> None:
-        """Check that there is only one primary while no server is partitioned or paused."""
+        """Check that at most one running server acts as the primary. This holds only in runs
+        without partitions and pauses."""
         servers = [p.core for p in self.processes.values() if p.alive]
         primaries = [s for s in servers if isinstance(s, SimulatedServer) and s.is_primary]
         if len(primaries) > 1:
@@ -329,7 +330,7 @@ MUTANTS = MutantTable()
 
 @MUTANTS.patch(ViewService, "_advance")
 def advanced_without_acknowledgement(original: Any, self: ViewService, now: Nanos) -> None:
-    """Leave a view that its primary has not acknowledged."""
+    """Move on to a new view although the primary has not acknowledged the current one."""
     self.acknowledged = True
     original(self, now)
 

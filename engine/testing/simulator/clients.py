@@ -101,7 +101,8 @@ class ClientCluster(PlannedCluster):
 
 
 class IdleCall(RetryingCall[None]):
-    """Placeholder between two calls: tracks connections and sends nothing."""
+    """Stands in for a client's call while it has no operation pending. It tracks connections and
+    sends nothing."""
 
     def __init__(self, call: RetryingCall[Any]) -> None:
         super().__init__(None, call.connected)

@@ -194,7 +194,8 @@ class Cluster:
 
     @property
     def events(self) -> int:
-        """Return the number of arrivals, and of alarms that were still valid when they went off."""
+        """Return the number of events so far: arrivals at a process, and timers that were still
+        valid when they fired."""
         return self._host._events
 
     @events.setter
@@ -316,7 +317,7 @@ class Cluster:
         self.queue.schedule_random(MILLISECOND, self._notify_broken, connection)
 
     def _notify_broken(self, connection: _Connection) -> None:
-        """Notify both sides of the break before they can see the next connection."""
+        """Notify both processes that their connection has broken, and only then reconnect."""
         connection.listener.deliver(LinkChanged(connection.dialer.link, False))
         connection.dialer.deliver(LinkChanged(connection.listener.peer_link, False))
         self._dialing.discard((connection.dialer.link.node, connection.listener.name))
@@ -425,10 +426,10 @@ def draw_plan(
     faults: Mapping[str, Sequence[object]],
     fault_probability: float = FAULT_PROBABILITY,
 ) -> dict[str, Any]:
-    """Draw a value for every name.
+    """Return the plan of one seed: a random value for each key of `shape` and of `faults`.
 
-    `shape` lists the values of parameters that are not faults (sizes, timings). `faults` lists the
-    values of every fault kind; the first one means that the fault does not happen.
+    `shape` lists the possible values of parameters that are not faults (sizes, timings). `faults`
+    lists those of every fault kind; the first value means that the fault does not happen.
     """
     drawn = {name: rng.choice(values) for name, values in shape.items()}
     fault_free = rng.random() < FAULT_FREE_SHARE

@@ -3,9 +3,9 @@
 A `SimulatedDisk` is an `engine.storage.filesystem.Directory`: one flat directory of files. Reads
 see all earlier writes, as through the page cache, and killing a process loses nothing. A power loss
 affects everything that no finished sync covers: each write may survive completely, not at all, in
-some of its sectors, or only as a change of file size; of the changes of one name the first few
-survive. A sync returns at once and takes effect when the simulation finishes it (`take_syncs`,
-`finish_syncs`), unless the disk is `synchronous`.
+some of its sectors, or only as a change of file size; of the creations, renames and removals of one
+name, only the first few may survive. A sync returns at once and takes effect when the simulation
+finishes it (`take_syncs`, `finish_syncs`), unless the disk is `synchronous`.
 
 It is harsher than most file systems: syncing a file does not make its name durable, and the sectors
 of a write are lost independently. Failed syncs behave as in Rebello et al., "Can Applications
@@ -60,7 +60,7 @@ class SimulatedFile:
         return len(self._inode.data)
 
     def read(self, offset: int, size: int) -> bytes:
-        """Return the bytes there; fewer than `size` only at the end of the file. Raises OSError."""
+        """Return `size` bytes from `offset` on, or fewer at the end of the file. Raises OSError."""
         self._check_open()
         if self._disk.armed:
             self._disk.inject_faults("read", self.name)
@@ -204,8 +204,8 @@ class SimulatedDisk:
         return PendingSyncs(self.incarnation, tuple(syncs))
 
     def finish_syncs(self, pending: PendingSyncs) -> None:
-        """Make these syncs take effect, in any order. Syncs of a process that has ended are
-        ignored."""
+        """Make these syncs take effect. They may be finished in a different order than they were
+        started. Syncs of a process that has ended are ignored."""
         if pending.incarnation == self.incarnation:
             for inode, number in pending.syncs:
                 self._mark_synced(inode, number)
@@ -236,12 +236,13 @@ class SimulatedDisk:
         self._update_armed()
 
     def fail_sync(self, nth: int = 1) -> None:
-        """Let the nth next sync fail: the data it covers stays readable until power is lost, and no
-        later sync writes it."""
+        """Make the `nth` sync from now fail. The data that it covers stays readable until power is
+        lost, and no later sync writes it."""
         self.fail("sync", nth)
 
     def crash_at(self, nth: int) -> None:
-        """Crash the process before its nth next write, sync, create, rename or remove."""
+        """Crash the process just before its `nth` changing operation from now: a write, sync,
+        create, rename or remove."""
         self._crash_countdown = nth
         self._update_armed()
 
@@ -254,8 +255,8 @@ class SimulatedDisk:
         self.armed = self._crash is not None or bool(self._failures) or self._crash_countdown > 0
 
     def inject_faults(self, operation: str, name: str) -> None:
-        """Trigger the armed faults. After a crash, every further operation of that process raises
-        Crashed."""
+        """Count one disk operation, and raise OSError or Crashed if a fault is scheduled for it.
+        After a crash, every further operation of that process raises Crashed."""
         if not self.armed:
             return
         if self._crash is not None:
@@ -284,7 +285,8 @@ class SimulatedDisk:
         return data, None
 
     def grow(self, inode: Inode, name: str, offset: int, data: bytes) -> PartialWrite:
-        """Extend the file for a write, filling a gap with zeros; return the data that fits."""
+        """Extend a file with zeros to make room for a write. Return the part of the data that fits
+        on the disk, and an ENOSPC error if that is not all of it."""
         end, size = offset + len(data), len(inode.data)
         failed = None
         if self.capacity is not None:
@@ -311,7 +313,8 @@ class SimulatedDisk:
         self._update_armed()
 
     def lose_power(self) -> None:
-        """Lose any part of what no finished sync covers; this also ends the process."""
+        """Simulate a power loss: end the process, and lose a random part of the changes that no
+        finished sync covers."""
         for change in self._surviving_changes():
             _apply_name_change(self._durable_names, change)
         self._changes = []
@@ -338,7 +341,8 @@ class SimulatedDisk:
     # --- corruption and inspection ---------------------------------------------------------------
 
     def flip_bit(self, name: str, bit: int) -> None:
-        """Flip a bit of a file, on the disk as well as in the cache; bit 8 is in byte 1."""
+        """Flip a bit of a file, on the disk as well as in the cache; bits are numbered from the
+        start of the file."""
         self._inode(name).flip_bit(bit)
 
     def flip_random_bit(self, name: str, start: int = 0, end: int | None = None) -> int | None:

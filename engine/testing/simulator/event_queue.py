@@ -1,7 +1,8 @@
 """Event queue in virtual time, with a seeded random generator and a replayable trace.
 
 Equal seeds give equal traces, under any PYTHONHASHSEED and in any process: every random number
-depends only on the numbers drawn before it. `digest` compares two traces without storing them.
+depends only on the numbers drawn before it. `EventQueue.digest` returns a hash of the trace, so two
+runs can be compared without storing their traces.
 """
 
 from __future__ import annotations
@@ -29,7 +30,8 @@ class StepLimitReached(Exception):
 
 
 class EventQueue:
-    """Runs actions in the order of their times; actions with equal times in scheduling order."""
+    """Runs actions in the order of their virtual times. Actions with equal times run in the order
+    in which they were scheduled."""
 
     def __init__(self, seed: int, *, trace: bool = False, keep: bool = False) -> None:
         self.seed = seed
@@ -91,7 +93,7 @@ class EventQueue:
         return 1 + int(-log(1.0 - self.rng.random()) * mean)
 
     def log(self, source: str, event: str, *details: object) -> None:
-        """Append a line to the trace."""
+        """Append a line to the trace, if tracing is on."""
         if not self.tracing:
             return
         line = f"{self.now / MILLISECOND:12.3f}  {source:<12} {event:<10} "

@@ -58,7 +58,7 @@ class Inode:
         return Inode(content)
 
     def flip_bit(self, bit: int) -> None:
-        """Flip a bit in the cache and on the disk; bit 8 is in byte 1."""
+        """Flip a bit in the cache and on the disk; bits are numbered from the start of the file."""
         byte, mask = bit // 8, 1 << bit % 8
         self.data[byte] ^= mask
         if byte < len(self.durable):

@@ -26,8 +26,8 @@ class PipeFaults(Record):
     duplicate: float = 0.0
     reorder: float = 0.0
     late: float = 0.0
-    """Probability that a message is delayed by `LATE_DELAY` (mean), so that much has changed when
-    it arrives."""
+    """Probability that a message gets a long extra delay, of `LATE_DELAY` on average, so that it is
+    outdated when it arrives."""
     delay: Nanos = MILLISECOND // 10
     """Mean delay; exponentially distributed."""
 

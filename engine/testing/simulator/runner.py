@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class InvariantViolation(AssertionError):
-    """Invariant that does not hold."""
+    """Raised when a simulation finds that an invariant does not hold."""
 
 
 class Simulation(Protocol):
@@ -230,8 +230,9 @@ class SimulationRunner:
         return 1 if failed else 0
 
     def _measure_mutants(self, first: int, limit: int, as_json: bool) -> int:
-        """Search nine disjoint ranges of `limit` seeds for each mutant; print the median and the
-        worst seed count."""
+        """Measure how many seeds it takes to find each mutant, in nine separate ranges of `limit`
+        seeds, and print the median and the worst result. Return 1 if any search missed its mutant.
+        """
         import json
 
         if not as_json:

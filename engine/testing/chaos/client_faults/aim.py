@@ -53,9 +53,9 @@ SITES_MAX = 32
 """Maximum number of sites (pairs of operation and key prefix) that are told apart. Requests of
 further sites are grouped by their operation alone."""
 RESERVED_REQUESTS = 30
-"""Number of requests, from the program's first lease on, during which most faults are suspended in
-favour of a `late-write` fault. They would keep the program from reaching the work under its lock.
-"""
+"""Number of requests, from the program's first lease on, that are reserved for a `late-write`
+fault. Most other faults are suspended meanwhile, because they would keep the program from reaching
+the work that it does under its lock."""
 GROWTH, GROWTH_STEPS_MAX = 3, 6
 
 

@@ -60,8 +60,8 @@ class Injector:
     def draw_faults(self, kinds: Sequence[str], seconds_max: float) -> None:
         """Inject random faults of these kinds from now on.
 
-        If `seconds_max` is above the default limit of an outage, or of the wait for a lease to
-        expire, it replaces that limit.
+        Outages, and waits for a lease to expire, have default time limits. A larger `seconds_max`
+        replaces them.
         """
         self._aim.kinds, self._seconds_max = kinds, seconds_max
         self._gives_up = aim.OUTAGE_AFTER not in kinds
@@ -85,8 +85,8 @@ class Injector:
         self.window = windows.Outage("outage")
 
     def set_replica_fault(self, description: str) -> None:
-        """Set the fault of the replicas that clients' errors are attributed to from now on. Pass ""
-        once the store has recovered."""
+        """Name the fault that the replicas are under, so that clients' errors are attributed to it
+        from now on. Pass "" once the store has recovered."""
         self._replica_fault = description
         if self.window and not description:
             self.window.on_store_recovered(self._now)
@@ -249,8 +249,8 @@ class Injector:
             self._deliver(client, message, requests)
 
     def _ends(self, watch: Request) -> bool:
-        """Return whether a fault ends this watch instead of delivering its next events. This call
-        may choose that fault."""
+        """Return whether a fault ends this watch instead of delivering its next events. If the
+        watch has no fault yet, first decide whether it gets one."""
         if not watch.fault and self._is_aiming() and self._choose(watch, [aim.END_WATCH]):
             self._record(watch.cause, events.ENDED_WATCH)
         return bool(watch.fault)

@@ -1,6 +1,7 @@
 """Connection of a Redis client: pairs its commands with their replies.
 
-A transaction is one request, its EXEC. A key that SET creates with NX and an expiry is a lease.
+A whole transaction counts as one request, which is sent by its EXEC. A key that SET creates with NX
+and an expiry counts as a lease.
 """
 
 from __future__ import annotations

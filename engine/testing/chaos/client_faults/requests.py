@@ -38,7 +38,7 @@ class Request:
     """If one call sends a request to every shard, the first of these requests. None in that first
     request itself, and for all other calls."""
     client: Client | None = None
-    """Connection on which the request was last sent; `sent_at` is the time of that."""
+    """Connection on which the request was last sent, at the time `sent_at`."""
     sent_at: float = 0.0
     fault: str = ""
     """Kind of the fault that was chosen for this request; empty if there is none."""

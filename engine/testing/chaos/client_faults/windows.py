@@ -50,7 +50,7 @@ class Window:
         return PASS
 
     def on_store_recovered(self, now: float) -> None:
-        """Handle the end of a fault of the replicas."""
+        """Handle the store's recovery from a fault of its replicas."""
 
     def is_over(self, now: float) -> bool:
         return now >= self.ends_at
@@ -80,7 +80,7 @@ class Outage(Window):
         return DROP
 
     def is_abandoned(self, now: float) -> bool:
-        """Return whether the target is a native write that its client no longer repeats."""
+        """Return whether `target` is a write that its native client no longer retries."""
         return bool((one := self.target) and one.session and now > one.sent_at + SILENCE_SECONDS)
 
     def is_over(self, now: float) -> bool:

@@ -116,7 +116,8 @@ class PowerLoss(Closeable):
         limit: int = JOURNAL_LIMIT,
         mappings: bool = False,
     ) -> None:
-        """Raises UsageError if a folder is not on a disk, LibraryMissing without the library."""
+        """Create an empty journal. Raises UsageError if a folder is not on a disk, and
+        LibraryMissing if the library to preload was not built."""
         self._library = find_library()
         self.folders = tuple(os.path.realpath(path) for path in (os.fspath(folder), *also))
         for path in self.folders:
@@ -177,7 +178,8 @@ class PowerLoss(Closeable):
         return loss
 
     def mark_durable(self) -> None:
-        """Treat all changes so far as durable, as after a clean shutdown. Raises RefusedError."""
+        """Treat all changes so far as durable, as after a clean shutdown. Raises RefusedError if a
+        recorded process still runs."""
         self._await_exits()
         for name in os.listdir(self._deleted_files):
             os.unlink(os.path.join(self._deleted_files, name))
@@ -217,7 +219,7 @@ class PowerLoss(Closeable):
     # --- disk faults -----------------------------------------------------------------------------
 
     def delay_syncs(self, milliseconds: float) -> None:
-        """Make every sync take this much longer; 0 ends it."""
+        """Make every sync take this much longer; 0 removes the delay."""
         self._set(delay_ns=round(milliseconds * 1e6))
 
     def fail_sync(
@@ -252,7 +254,7 @@ class PowerLoss(Closeable):
         self._set(stderr_errno=error)
 
     def heal(self) -> None:
-        """End all disk faults. Data of a failed sync remains not durable."""
+        """End all disk faults. Data whose sync has failed can still be lost in a power loss."""
         self._set(delay_ns=0, sync_fail=0, shorten=0, stderr_errno=0, write_left=-1)
 
     @property
@@ -310,7 +312,7 @@ def find_library() -> str:
 
 
 def check_folder(path: str, first: str) -> None:
-    """Raise UsageError unless the path is a folder on the same disk as the first one."""
+    """Raise UsageError unless `path` is a folder on a disk, in the same file system as `first`."""
     if not os.path.isdir(path):
         raise UsageError(f"{path} is not a folder.")
     kind = MEMORY_FILESYSTEMS.get(_filesystem_magic(path))
@@ -332,8 +334,8 @@ def _filesystem_magic(path: str) -> int:
 
 
 def _journal_folder(limit: int) -> str:
-    """Return a folder in memory if there is enough of it, so that the journal does not slow the
-    disk."""
+    """Return the folder for the journal. It is /dev/shm if that has `limit` bytes free, so that the
+    journal does not slow the disk, and otherwise the temporary folder."""
     try:
         stats = os.statvfs("/dev/shm")
         if stats.f_bavail * stats.f_frsize >= limit and os.access("/dev/shm", os.W_OK):

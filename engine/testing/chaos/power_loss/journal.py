@@ -4,17 +4,19 @@
 
 The rules are the guarantees of a journalling file system, and no more:
 
-* A successful sync of a file keeps everything written to it before, and its size; a sync of a
-  folder keeps its names. A sync that was in progress when the process died guarantees nothing.
-* After a failed sync of a file, the kernel marks its pages clean, so later syncs do not keep them.
+* A successful sync of a file makes its size and all earlier writes to it durable; a sync of a
+  folder makes the names in it durable. A sync that was in progress when the process died guarantees
+  nothing.
+* After a failed sync of a file, the kernel marks its pages clean, so later syncs do not write them.
   But a page (4096 bytes) that is written again is written as a whole. After a failed sync of a
-  folder the journal is broken: no later sync keeps its names.
-* Unsynced changes of names are lost newest first, because they are in one journal. An unsynced file
-  can have any of its former sizes, and each sector (512 bytes) any of its versions. There is no
-  order between files. A truncation is in the same journal as the size, so both are lost or neither.
-* A rename between folders is kept if one of the two folders was synced, together with all earlier
-  changes in both folders and the creation of the target folder. No other name is kept by the sync
-  of another folder.
+  folder the file system's journal is broken: no later sync makes the folder's names durable.
+* Unsynced changes of names are lost newest first, because the file system logs them in order. An
+  unsynced file can have any of its former sizes, and each sector (512 bytes) any of its versions.
+  There is no order between files. A truncation and the size that it sets are lost together or not
+  at all.
+* A rename between folders is durable if one of the two folders was synced. So are all earlier
+  changes in both folders, and the creation of the target folder. Apart from that, a sync of one
+  folder makes no name in another folder durable.
 """
 
 from __future__ import annotations
@@ -38,7 +40,8 @@ number."""
 
 
 class JournalEntry(Record):
-    """A record of the journal, and its offset; the fields up to `old_size` are as in the file."""
+    """One record of the journal. The fields from `kind` to `old_size` are those that the journal
+    file stores, and `journal_offset` is the record's position in that file."""
 
     journal_offset: int
     kind: int
@@ -50,7 +53,8 @@ class JournalEntry(Record):
     length: int = 0
     old_size: int = 0
     old_data: tuple[int, int] = (0, 0)
-    """(offset in the journal, length) of the old data; length 0: all bytes were 0."""
+    """(offset in the journal, length) of the data that the change overwrote. The length is 0 if
+    that data was all zeros."""
     path: str = ""
     new_path: str = ""
     deleted_file: str = ""

@@ -1,7 +1,8 @@
-"""The fault proxy: a process that relays all connections between the processes of a test.
+"""The fault proxy: a process that relays a test's connections, between servers and from clients.
 
 It is the counterpart of the unreliable network of `labrpc` in MIT's 6.824: it drops, delays,
-duplicates and reorders messages, and cuts links.
+duplicates and reorders messages, and cuts links. Admin clients, through which the test controls the
+replicas, bypass it.
 
 * `client`: starts the proxy and controls it; `server` is the proxy's event loop.
 * `links`: decides what happens to each message.

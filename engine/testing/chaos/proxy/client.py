@@ -39,7 +39,7 @@ from engine.wire.addresses import check_dial
 
 SERVER = "engine.testing.chaos.proxy.server"
 RESPONSE_SECONDS = 30.0
-"""A proxy that does not respond for this long is broken."""
+"""Time limit for the proxy's response to a command, after which the proxy counts as broken."""
 EXIT_SECONDS = 5.0
 POLL_SECONDS = 0.02
 """Longest single wait for an event from the proxy. It is short because another thread may have read
@@ -51,11 +51,12 @@ EVENTS_PER_RESPONSE = 200
 
 
 class LogEntry(Record):
-    """An event in the proxy at `at` (CLOCK_MONOTONIC).
+    """An event in the proxy at the time `at` (CLOCK_MONOTONIC).
 
-    `kind` is `request`, `reply`, `handshake`, `probe` or `reply_dropped` for a message, with the
-    `delays` of its copies (none: it was lost); `connected`, `refused`, `rejected`, `source
-    ended`, `destination ended` or `malformed: …` for a connection; or the name of a command.
+    For a message, `kind` is `request`, `reply`, `handshake`, `probe` or `reply_dropped`, and
+    `delays` has the delay of each copy; it is empty if the message was lost. For a connection,
+    `kind` is `connected`, `refused`, `rejected`, `source ended`, `destination ended` or `malformed:
+    …`. For a command, it is the command's name.
     """
 
     at: Nanos
@@ -118,7 +119,8 @@ class Proxy(Closeable):
         self._send_command("message_faults", source, destination, *faults)
 
     def cut(self, source: str, destination: str, direction: str = "both") -> None:
-        """Drop all messages of the direction (request, reply, both), and hide closed connections.
+        """Drop all messages in a direction (request, reply or both) until `heal`. The receiver does
+        not notice meanwhile if the sender closes its connection.
 
         Nothing that is sent during a cut is ever delivered. Only the setup of new connections is
         held back, and continues after the heal. A connection that lost a message of the handshake
@@ -132,7 +134,8 @@ class Proxy(Closeable):
         self._send_command("heal", source, destination)
 
     def delay(self, source: str, destination: str, direction: str, seconds: float) -> None:
-        """Delay every message of the direction, in addition to the message faults; 0 ends it."""
+        """Delay every message of the direction, in addition to the message faults; 0 removes the
+        delay."""
         _check_direction(direction)
         self._send_command("delay", source, destination, direction, _nanos(seconds))
 

@@ -154,7 +154,8 @@ class ProxiedConnection:
             state.record_lost(size)
 
     def add_delayed(self, direction: int, size: int) -> None:
-        """Count a delayed message of this many bytes; a negative size removes it."""
+        """Add a message of `size` bytes to the count of delayed messages. A negative size takes one
+        off the count."""
         self._delayed[direction] += 1 if size > 0 else -1
         self._delayed_bytes[direction] += size
 

@@ -71,12 +71,14 @@ class Counts(Record):
 
 
 def direction_rng(seed: int, source: str, destination: str, direction: int) -> Random:
-    """Return the random numbers of one direction of a link; no direction affects another one."""
+    """Return the random generator for one direction of a link. Each direction has its own, so that
+    its faults do not depend on other traffic."""
     return Random(f"{seed}/{source}/{destination}/{DIRECTION_NAMES[direction]}")
 
 
 class Decision(Record):
-    """The `delays` of a message's copies (none: it is lost), and its `size` for the counters."""
+    """What happens to one message. `delays` has the delay of each copy to deliver, and is empty if
+    the message is lost. `size` is the number of bytes to add to the counters."""
 
     kind: str
     """`request`, `reply`, `handshake`, `probe` or `reply_dropped`."""
@@ -189,7 +191,8 @@ class Link:
             self._drop_armed, self._awaited_connection = True, None
 
     def apply_rule(self, name: str, arguments: tuple[Any, ...]) -> None:
-        """Apply a rule. The last rule of a kind wins, so rules can be replayed."""
+        """Apply a rule, such as "cut" or "delay", to this link. A later rule overrides an earlier
+        one of the same kind, so rules can be replayed on a new link."""
         if name == "message_faults":
             self.message_faults = MessageFaults._make(arguments)
         elif name == "cut":
@@ -261,7 +264,8 @@ def matches(link: Link, source: str, destination: str) -> bool:
 
 
 def kind_and_size(message: Message) -> tuple[int | None, int]:
-    """Return (kind, bytes of the body) of an envelope, or (None, bytes) of anything else."""
+    """Return a message's kind and the size of its body. For a message that is not in engine's
+    envelope format, return None and its whole size."""
     raw, start = message
     size = len(raw) - start
     if size < envelope.HEADER.size or not raw.startswith(envelope.MAGIC, start):

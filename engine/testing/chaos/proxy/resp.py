@@ -1,6 +1,6 @@
 """Splits one direction of a Redis connection into commands or replies (RESP 2 and 3).
 
-A line that is not RESP is a message of its own, so that its receiver gets to refuse it.
+A line that is not RESP is passed on as a message of its own, so that the receiver can reject it.
 """
 
 from __future__ import annotations

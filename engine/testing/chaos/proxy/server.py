@@ -9,10 +9,10 @@ msgpack arrays. Every command gets a response::
     proxy     ["done", value] | ["wrong", sentence]         the response to the oldest command
               ["reply_dropped", source, destination]            at any time
 
-The close of a connection is relayed like data: it is held back while the direction is blocked. The
-source's close comes after its delayed requests. The destination's close is shown at once, and
-replies that are still delayed are lost, because a test that kills a process expects clients to
-notice immediately.
+The close of a connection is relayed like data: it is held back while the direction is blocked. When
+the source closes, its delayed requests are delivered first. When the destination closes, the source
+sees that at once, and replies that are still delayed are lost, because a test that kills a process
+expects clients to notice immediately.
 
 The process ends, and removes its folder, when the control channel is closed or the harness exits.
 """
@@ -84,9 +84,11 @@ class ProxyServer:
         self._listeners: dict[int, socket.socket] = {}
         self._epoll = new_poller()
         self._connection_fds: dict[int, tuple[ProxiedConnection, int]] = {}
-        """The connection and the direction of each of its descriptors."""
+        """For each descriptor of a relayed connection: that connection, and the direction that is
+        read from it."""
         self._accept_handlers: dict[int, Callable[[], None]] = {}
-        """Handlers of descriptors whose events may create new ones, so they run last in a batch."""
+        """Handlers of the descriptors whose events may open new descriptors. They run after the
+        other events of the same poll."""
         self._timers: list[tuple[Nanos, int, Callable[..., None], tuple[object, ...]]] = []
         self._timer_count = self._connection_count = 0
         self._log: deque[LogRow] = deque(maxlen=LOG_MAX)
@@ -324,7 +326,8 @@ class ProxyServer:
                 connection.was_cut[direction] |= endpoint.splitter.amid_message
 
     def _release_held(self, link: Link) -> None:
-        """Continue held connections and setup data, as far as the link is no longer blocked."""
+        """Resume the connection attempts and handshakes that were held back on a link, unless the
+        link still blocks them."""
         for connection in list(self._link_connections[link.number]):
             if connection.state is ConnectionState.WAITING and not link.any_direction_blocked:
                 self._connect(connection)

@@ -61,7 +61,7 @@ class Call(Record):
     """Digest of the result that ignores the order of the pairs from `map` and `combine`. For other
     methods it equals `result`."""
     shown: tuple[str, ...] = ()
-    """The first pairs of the result."""
+    """The first pairs of the result, as text for the report."""
 
 
 def shorten(text: str) -> str:
@@ -193,9 +193,9 @@ def read_trace(folder: str) -> list[Call]:
 def differing_calls(first: list[Call], second: list[Call], key: str) -> tuple[Call, Call] | None:
     """Return one call from each of two traces, with equal arguments but different results, or None.
 
-    Some such pairs are harmless, so the most likely culprit is chosen. Different content ranks
-    above a different order alone. Next, the method nearest to the output wins, and then a call that
-    involves `key`.
+    Some such pairs are harmless, so the most likely culprit is chosen. Results that differ in
+    content are preferred to those that differ only in order. Ties go to the method that runs latest
+    in the job, and then to a call that involves `key`.
     """
 
     def numbered(calls: list[Call]) -> dict[tuple[Any, ...], Call]:

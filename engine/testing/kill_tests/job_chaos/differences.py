@@ -86,7 +86,7 @@ def _printable(row: Any) -> str:
 
 
 def _cut_alike(*texts: str | None) -> list[str | None]:
-    """Shorten two texts so that the place at which they differ stays visible."""
+    """Shorten two texts for display, keeping the place at which they differ."""
     columns = zip_longest(*(text or "" for text in texts))
     start = max(0, next((at for at, (a, b) in enumerate(columns) if a != b), 0) - 40)
     ellipsis = "…" if start else ""

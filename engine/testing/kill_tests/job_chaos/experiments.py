@@ -1,13 +1,12 @@
-"""Experiments that find out whether a job's output depends on something that it must not, and on
-what.
+"""Experiments that find out whether a job is nondeterministic, and why.
 
 Kills alone reveal little with a small input: it is a single split, so a kill does not change which
 records a worker sees together. All workers also share one hash seed. Experiments change such
 conditions on purpose.
 
 The *control* run has one worker, fixed seeds and a virtual clock. Every other run differs from it
-in one condition, so if its output differs, that condition is the cause. Only outputs are compared:
-a cache, or a set whose order is lost in the shuffle, is not reported.
+in one condition, so if its output differs, that condition is the cause. Only outputs are compared,
+so a cache is not reported, nor is a set whose order is lost in the shuffle.
 """
 
 from __future__ import annotations
@@ -25,8 +24,8 @@ CLOCK_SHIFT_DAYS = {"ahead": 400.5636, "behind": -9000.2718}
 """Numbers of days by which two experiments shift the job's clock. Each shift changes every field of
 a date and the weekday. The shift back leads to a date before the timestamps in most data."""
 EXACT_NS = 10**9 // 512
-"""A shift of the clock is rounded to a multiple of this time. It is exact as a float of seconds, so
-the shift does not change how differences of `time.time()` are rounded."""
+"""Unit to which a shift of the clock is rounded. A float represents it exactly in seconds, so the
+shift does not change how differences of `time.time()` are rounded."""
 FAST_CLOCK_FACTOR = 7.654321
 SHORT_TICK_NS = 1_003
 """Smaller advance of the virtual clock per reading. It is used for a job that reads the clock so

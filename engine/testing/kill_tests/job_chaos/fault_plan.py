@@ -11,8 +11,8 @@ from engine.record import Record
 WORKER, COORDINATOR = "worker", "coordinator"
 KILL, PAUSE = "kill", "pause"
 ZEROMQ, SOCKET_PAIRS = TRANSPORTS = "ZeroMQ", "socket pairs"
-"""The two ways in which a coordinator connects to its workers. Each seed has one run under faults
-with each; all other runs use ZeroMQ."""
+"""The two ways in which a coordinator connects to its workers. Of a seed's two runs under faults,
+one uses ZeroMQ and the other socket pairs. All other runs use ZeroMQ."""
 PAUSE_MS = {WORKER: (120, 250), COORDINATOR: (10, 60)}
 """Range of the duration of a pause, by target. A worker's pause exceeds the roughly 80 ms after
 which the scheduler starts a backup copy of its task."""
@@ -55,9 +55,10 @@ class Fault(Record):
 
 
 def plan_faults(seed: int, steps: Sequence[Mapping[str, int]]) -> tuple[list[Fault], list[Fault]]:
-    """Return the faults of two runs, which together kill and pause each target in each phase.
+    """Return the faults for two runs of a job. Between them, the runs kill and pause the
+    coordinator or a worker in each phase that `POINTS` lists for it.
 
-    `steps` has the numbers of "splits" and "partitions" of each step.
+    `steps` has the numbers of "splits" and "partitions" of each step of the pipeline.
     """
     rng = Random(seed)
 

@@ -47,7 +47,12 @@ def explain(
     steps: int,
     difference: dict[str, Any],
 ) -> dict[str, Any]:
-    """Return the finding of an experiment; `difference` is the result of `first_difference`."""
+    """Return the report's entry on an experiment that changed the job's result, with cause,
+    evidence and advice.
+
+    `control` and `varied` are the traces of the control run and of the experiment. `difference` is
+    the result of `first_difference`.
+    """
     cause, counter = experiment.cause, difference["counter"]
     comparable = [call for call in control if cause.method in ("", call.method)]
     calls = differing_calls(comparable, varied, difference["key"] or "")
@@ -103,7 +108,8 @@ def _cause_in_reduce(control: list[Call], step: int | None) -> Cause:
 
 
 def _notes(trace: list[Call], kind: str, step: int | None) -> list[str]:
-    """Return the subjects of the notes of a kind, from one step or from all."""
+    """Return what a trace's notes of one kind refer to, such as the variables that changed. Unless
+    `step` is None, only that step of the pipeline counts."""
     notes = (call for call in trace if call.method == kind and step in (None, call.step))
     return list(dict.fromkeys(call.subject for call in notes))
 

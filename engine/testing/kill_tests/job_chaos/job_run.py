@@ -252,8 +252,9 @@ class JobRun:
             self._inject_held(*self._held)
 
     def _inject_held(self, fault: Fault, pipe: int) -> None:
-        """Inject a fault into a worker of its step, and release the coordinator, which waits at
-        `pipe`. If no such worker has started yet, the coordinator keeps waiting."""
+        """Inject a fault that was waiting for a worker to start, and wake the coordinator, which
+        waits at `pipe`. If the fault's pipeline step still has no worker, the coordinator keeps
+        waiting."""
         workers = [pid for pid, (step, _) in self._workers.items() if step == fault.step]
         if any(self._inject(fault, pid) for pid in reversed(workers)) or workers:
             self._held = None

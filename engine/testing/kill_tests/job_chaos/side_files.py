@@ -270,7 +270,7 @@ def _describe(place: str, purpose: str, runs: dict[str, list[Written]]) -> dict[
 
 
 def _matches(path: str, patterns: Sequence[str]) -> bool:
-    """Return whether a file, or a folder above it, is one of these paths or globs."""
+    """Return whether a file, or a folder above it, matches one of these paths or globs."""
     return any(
         name == pattern or fnmatchcase(os.path.relpath(name), os.path.relpath(pattern))
         for pattern in map(os.path.realpath, filter(None, patterns))

@@ -224,7 +224,9 @@ class VariedWorker:
     def _call(
         self, function: Callable[..., Any], arguments: Iterable[Any], *, is_counted: bool
     ) -> list[Pair] | BaseException:
-        """Return copies of the pairs of a call, or its exception."""
+        """Call one of the job's methods, and return copies of the pairs that it yields, or the
+        exception that it raises. Its changes to the job's counters are kept only if it succeeds and
+        `is_counted` is true."""
         counters = job_counters(self._job).copy()
         self._restart_record_timeout()
         try:

@@ -1,8 +1,9 @@
-"""Virtual clock for the user's own code: the same readings in every run, or chosen other ones.
+"""Virtual clock for a job's own code. It gives the same readings in every run, unless an experiment
+changes them.
 
 Installed packages and the engine keep the real clock, since they sign requests and wait with it.
 The standard library gets the virtual date when the user's code calls it, but measures its timeouts
-with the real clocks. The functions must be replaced before the job is imported.
+with the real clocks. Install the clock before the job is imported.
 """
 
 from __future__ import annotations

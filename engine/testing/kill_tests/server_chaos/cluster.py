@@ -126,7 +126,8 @@ class RedisServer(Cluster):
         return RedisConnection(address, self.address) if address else None
 
     def address(self) -> tuple[str, int] | None:
-        """Return a loopback address if the server listens there, and no other process does."""
+        """Return the loopback address and port at which clients reach the server. Return None if it
+        does not listen there, or if another process also listens on that port."""
         hosts = own_hosts(self.servers[self.NODE].parent, self.port)
         self._hosts |= hosts
         return next(((way, self.port) for host, way in LOOPBACK_OF.items() if host in hosts), None)

@@ -26,8 +26,8 @@ Aim = tuple[str, int]
 `faults.MOMENTS`), and the number of matching operations to skip first. The moment "" means no kill.
 """
 MOMENT_AFTER = {"write": AFTER_WRITE, "store into": AFTER_WRITE, "sync": "", "sync all of": ""}
-"""Moment for a kill that each verb of a recorded operation matches; "" for none. Verbs that are not
-listed match the moment "metadata"."""
+"""Maps the verb of a recorded file operation to the moment (see `faults.MOMENTS`) at which a kill
+can be aimed, or to "" for none. Verbs that are not listed count as "metadata"."""
 NAMES_REPORTED_MAX = 5
 TEAR_ATTEMPTS = 8
 
@@ -122,8 +122,9 @@ class RecordedDisk:
 def _torn_state(replay: Replay, rng: Random) -> State:
     """Return the folder's contents after a power loss that tears unsynced writes.
 
-    Usually only the last write to each file is torn, by losing a sector in its middle or its end.
-    Only a checksum detects such a record, and random sectors would seldom produce one.
+    Usually only the last write to each file is torn, by losing a sector in its middle or its end. A
+    server can detect such damage only by a checksum, and losing random sectors would seldom produce
+    it.
     """
 
     def without_middle(node: int) -> LossPlan:

@@ -116,9 +116,9 @@ class Load:
         """Wait until these nodes, the majority side of a partition, serve requests. Return whether
         they do within `seconds`.
 
-        They must first read the keys that were written last, and then write one new key. They get
-        few requests, and the other nodes get many. So a leader that was cut off ends up with a
-        longer log than its successor, which tests the elections that follow.
+        Their clients first read the keys that were written last, and then write one new key. These
+        nodes get few requests, and the cut-off nodes get many. So a leader that was cut off ends up
+        with a longer log than its successor, which tests the elections that follow.
         """
         self._unread = {keys[-1] for keys in self._written.values() if keys}
         self._begin_step()
@@ -145,7 +145,7 @@ class Load:
     def read(
         self, keys: Iterable[str], nodes: Collection[str], record: Callable[[Operation], None]
     ) -> None:
-        """Read each key through one of these nodes."""
+        """Read each key through one of these nodes, and pass each completed read to `record`."""
         waiting = deque(keys)
         count = len(waiting)
         self._begin_step()

@@ -93,7 +93,8 @@ def explain_all(
 def _explain(
     key: str, history: Sequence[Operation], faults: Sequence[FaultEvent], started_at: int
 ) -> WrongKey | None:
-    """Describe the first read of a value that was never written, or was already replaced."""
+    """Explain the first read of a key that returned a value that was never written, or was already
+    replaced. Return None if the violation cannot be explained in this way."""
     operations = sorted(history, key=_end)
     sent = {one.argument for one in operations if one.kind == WRITE}
     sent.update(one.argument[1] for one in operations if one.kind == CAS)
@@ -152,8 +153,9 @@ def likely_cause(first: WrongKey | None, faults: Sequence[FaultEvent], nodes: in
 def _kind(
     operations: Sequence[Operation], value: object, read: Operation, between: Sequence[FaultEvent]
 ) -> str:
-    """Classify a read that missed a written value: as a lost write if the value was gone, as a
-    stale read if only that read missed it, or as either."""
+    """Classify a read that missed a written value. It is a lost write if the value was gone for
+    good, and a stale read if only this read missed it. If the history does not show which, return
+    `LOST_OR_STALE`."""
     if not between:
         return STALE_READ
     if not node_of(read):

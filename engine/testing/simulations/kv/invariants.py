@@ -59,7 +59,8 @@ from engine.verify.linearizable import (
 LEASED_PREFIX = b"lease/"
 """Prefix of keys that are only deleted when their lease ends."""
 SEARCH_STEPS_MAX = 20_000
-"""Limit of configurations per key in the linearizability search."""
+"""Maximum number of partial results (configurations) that the linearizability search stores for one
+key."""
 KeyRecord = tuple[bytes, int, int, int, int]
 """(value, create revision, mod revision, version, lease)."""
 
@@ -310,7 +311,8 @@ class StoreInvariantChecker(WriteChecker):
         return bisect_right(self.events, revision, key=lambda event: event.revision)
 
     def next_matching_event(self, index: int, start: bytes, end: bytes | None) -> int:
-        """Return the index of the next change in a range, or the end of the list."""
+        """Return the index of the first change from `index` on whose key is in a range, or the
+        number of all changes if there is none."""
         while index < len(self.events) and not matches(self.events[index].key, start, end):
             index += 1
         return index
@@ -318,8 +320,8 @@ class StoreInvariantChecker(WriteChecker):
     # --- leases ----------------------------------------------------------------------------------
 
     def on_lease_renewed(self, lease: int, requested_at: Nanos) -> None:
-        """Record a successful grant or keep-alive, and check that the lease lasted for its TTL from
-        the time of that request (invariant 7)."""
+        """Record a successful grant or keep-alive. If the lease has ended since, check that it
+        lasted for its TTL from the time of that request (invariant 7)."""
         self._check_lease(lease, self.leases[lease], requested_at)
         self.leases[lease].renewed_at = max(self.leases[lease].renewed_at, requested_at)
 

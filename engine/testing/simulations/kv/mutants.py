@@ -1,8 +1,8 @@
 """Mutants for the key/value store: the classic mistakes of replicated stores, each as a small
 patch.
 
-The invariant checker finds them. Two come from `engine.testing.simulations.raft.mutants`: reads
-rely on Raft's read index, and here the effect on clients is visible.
+The invariant checker finds them. Two are taken from `engine.testing.simulations.raft.mutants`. They
+break Raft's read index, and this simulation shows that clients then get stale reads.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def delayed_request_executed(original: Any, *arguments: Any) -> Any:
 
 @MUTANTS.patch(SessionTable, "record")
 def failed_compare_not_recorded(original: Any, *arguments: Any) -> None:
-    """Do not record the result of a failed compare."""
+    """Leave the result of a failed compare out of the duplicate-request table."""
     _table, _session, _sequence, _time, response, *_ = arguments
     if response[1] != 1:
         original(*arguments)

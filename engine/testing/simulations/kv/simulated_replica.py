@@ -1,9 +1,9 @@
 """Simulated replica of the store: the production node, server loop, request handler and state
 machine.
 
-In addition to `engine.testing.simulations.raft.simulated_node`, client requests arrive in batches,
-as bytes, as from a listener. The invariant checker is called when entries are applied and snapshots
-loaded.
+It extends the node of `engine.testing.simulations.raft.simulated_node` by client requests, which
+arrive in encoded batches as they would from a real listener. The invariant checker is called when
+entries are applied and snapshots loaded.
 """
 
 from __future__ import annotations
@@ -126,8 +126,8 @@ class UptimeClock(SimulatedClock):
 
 
 class CountingSessionTable(SessionTable):
-    """Duplicate-request table that counts its results, so that a test can check that requests are
-    repeated."""
+    """Duplicate-request table that counts how it classifies requests, such as new or repeated, so
+    that a test can check that repeated ones really occur."""
 
     def __init__(self, counters: Counter[str]) -> None:
         super().__init__()
@@ -140,7 +140,7 @@ class CountingSessionTable(SessionTable):
 
 
 class CheckedRequestHandler(KvRequestHandler):
-    """Request handler of one run of a replica, with invariant checks."""
+    """Request handler with invariant checks, for one process of a simulated replica."""
 
     digest_interval = DIGEST_INTERVAL
     _replies_needed = 0
@@ -173,7 +173,8 @@ class CheckedRequestHandler(KvRequestHandler):
     def on_reads_probed(self, read: ReadState, now: Nanos) -> None:
         """Check that a quorum has replied to the read probe, and then serve the reads.
 
-        Waiting for a stale read would not find a missing quorum: a deposed leader rarely probes.
+        The quorum is checked directly because a missing one rarely causes a stale read: a deposed
+        leader seldom probes.
         """
         node = self._node
         if len(node.probe_replies) < self._replies_needed:

@@ -5,7 +5,7 @@ clients run the production client core and watches. The faults are those of
 `engine.testing.simulations.raft.simulation`; besides, clients are partitioned from some replicas,
 and the monotonic clocks of computers start at random values. `invariants` lists the checks. Some
 seeds also have the Redis clients of `engine.testing.simulations.redis`, and some have keys with a
-TTL. In the latter, each log entry deletes only one expired key, so that deletion lags.
+TTL. In seeds with a TTL, each log entry deletes only one expired key, so that deletion lags.
 
 After the fault period every pending request must get its response. Then a scripted partition cuts
 off the leader together with one client. At the end leases expire, watchers receive all remaining
@@ -107,7 +107,8 @@ FAULTS: Mapping[str, Sequence[object]] = {
     "client_partition": (0, 3, 8),
     "leader_isolation": (0, 5, 15),
 }
-"""Faults of the Raft simulation, some of them with other rates, and two of the store."""
+"""Possible values of each kind of fault: those of the Raft simulation, partly with other rates, and
+two kinds that only the store has."""
 
 
 class KvCluster(CheckedCluster, StoreNetwork):
@@ -210,7 +211,7 @@ class KvCluster(CheckedCluster, StoreNetwork):
         self._settle_by = self.queue.now + LIVENESS_TIMEOUT
 
     def _cut(self, side: list[str], other_side: list[str]) -> None:
-        """Partition two sides, which see their connections break."""
+        """Cut two sets of processes off from each other, and break the connections between them."""
         self.block_links(side, other_side)
         self.block_links(other_side, side)
         for first, second in product(side, other_side):

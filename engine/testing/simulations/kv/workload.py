@@ -1,9 +1,9 @@
 """Workload of the simulated store: clients and watchers that run the production client core.
 
-A `SimulatedClient` is a process with a few lanes, each of which sends one request after the other.
-Some requests have no timeout; others time out, and their outcome may stay unknown. A
-`SimulatedWatcher` follows a range of keys from replica to replica. Both pass every result to the
-invariant checker.
+A `SimulatedClient` is a process with a few concurrent request streams (lanes), each of which sends
+one request at a time. Some requests have no timeout; others time out, and their outcome may stay
+unknown. A `SimulatedWatcher` follows a range of keys from replica to replica. Both pass every
+result to the invariant checker.
 """
 
 from __future__ import annotations
@@ -146,7 +146,8 @@ class SimulatedClient:
         return self.make_write(kind, key)
 
     def _choose_lock(self) -> PlannedRequest:
-        """Create the lock key if it is missing, or delete it if this client created it."""
+        """Return a request that deletes the lock key if this client holds it, or else one that
+        creates the key if it is missing."""
         if (self.last_seen.get(b"lock", ABSENT)[0] or b"").startswith(b"<%s." % self.number):
             return PlannedRequest("delete", operations.delete(b"lock"), "lock")
         token = self.new_token()

@@ -3,10 +3,10 @@
 The checker does not rely on the scheduler's own state: it follows the journal's records, as written
 and as durable, and looks at the files.
 
-* A split or partition is accepted at most once at a time.
+* A split or partition never has two accepted results at the same time.
 * A split is accepted without being read only if it is after the end of its stream.
-* Reducing starts once every split is in a run that the durable journal names; publishing starts
-  once `Publishing` is durable.
+* Reducing starts once every split is in a sorted run (a file of map output) that the durable
+  journal names; publishing starts once `Publishing` is durable.
 * A file that the journal names is not removed before the job is published.
 * Workers are notified of the job's end once `Published` is durable and so is the whole output,
   which must equal the expected one.
@@ -53,7 +53,8 @@ def require(condition: bool, text: str, *details: object) -> None:
 
 
 class InvariantChecker:
-    """Invariant checker; the simulation calls it at every write, send and job."""
+    """Checks the invariants of a MapReduce job. The simulation calls it for each journal write,
+    sent message and background job of the coordinator."""
 
     def __init__(self, disk: JobFiles, texts: list[Records], partitions: int) -> None:
         self.disk, self.texts, self.partitions = disk, texts, partitions
@@ -68,14 +69,15 @@ class InvariantChecker:
         self._durable_count = 0
 
     def on_restart(self, records: list[object]) -> None:
-        """Restart from the records that a new coordinator has read from the journal."""
+        """Reset the expected state of the job to the records that a new coordinator has read from
+        the journal, and check that no durable record is missing."""
         self.written = JobState(len(self.texts), self.partitions)
         for record in records:
             self.written.apply(record)
         require(len(records) >= self._durable_count, "the journal has lost durable records")
 
     def on_synced(self, records: list[object]) -> None:
-        """Mark these records, the journal from its beginning, as durable."""
+        """Mark these records as durable. They are all records of the journal up to the sync."""
         for record in records[self._durable_count :]:
             self.durable.apply(record)
         self._durable_count = max(self._durable_count, len(records))

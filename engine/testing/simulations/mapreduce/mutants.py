@@ -69,14 +69,15 @@ def _count_split_twice(_: object, self: JobState, record: RunAccepted) -> None:
 
 
 def _issued_splits(scheduler: Any, message: Committed) -> list[int]:
-    """Return the splits of a report's attempts if this scheduler ever started them."""
+    """Return the splits of the attempts that a worker reports, leaving out attempts that this
+    scheduler never started."""
     started = scheduler.attempts.__dict__.get("all_started", {})
     return [started[number][1] for number in message.attempts if number in started]
 
 
 @MUTANTS.patch(Scheduler, "_can_accept_run")
 def double_commit(_: object, self: Scheduler, worker: WorkerState, message: Committed) -> bool:
-    """Accept a run even if its splits are in another run already."""
+    """Accept a file of map output even if another file already covers its splits."""
     splits = _issued_splits(self, message)
     return bool(splits) and len(splits) == len(message.attempts)
 
@@ -85,7 +86,8 @@ def double_commit(_: object, self: Scheduler, worker: WorkerState, message: Comm
 def stale_attempt_accepted(
     _: object, self: Scheduler, worker: WorkerState, message: Committed
 ) -> bool:
-    """Accept a run if any of its splits is new, whichever worker is reading it now."""
+    """Accept a file of map output if any of its splits is not done yet, even if that split now
+    belongs to another worker."""
     splits = _issued_splits(self, message)
     new = [task for task in splits if not self.job_state.run_of[task]]
     return bool(new) and len(splits) == len(message.attempts)
@@ -99,7 +101,8 @@ def refused_report_deletes_file(original: Any, self: Scheduler, *report: Any) ->
 
 @MUTANTS.patch(AttemptTable, "revoke")
 def lost_task(_: object, self: AttemptTable, worker: WorkerState) -> None:
-    """Treat scanned splits as done: only reassign the splits in flight when a worker is lost."""
+    """When a worker is lost, reassign only the splits that it was reading, and not those that it
+    had read without committing their output."""
     for number in list(worker.in_flight):
         self.fail(worker, number, "lost")
     for number in list(worker.uncommitted):
@@ -145,7 +148,7 @@ def attempts_reused(original: Any, self: AttemptTable, job_state: JobState) -> N
 
 @MUTANTS.patch(Scheduler, "_drop_run")
 def dropped_run_forgotten(_: object, self: Scheduler, number: int, text: str) -> None:
-    """Drop a damaged run without reading its splits again."""
+    """Drop a damaged file of map output without reading its splits again."""
     self._write_journal(RunDropped(number))
 
 
@@ -157,7 +160,7 @@ def skipped_keys_forgotten(original: Any, self: Scheduler, record: object) -> An
 
 @MUTANTS.patch(FailureTracker, "skipped_records")
 def bad_keys_retried(original: Any, self: FailureTracker, kind: str, item: int) -> Any:
-    """Reassign a key that crashes its workers."""
+    """Keep retrying a key whose `reduce` crashes workers, instead of skipping it."""
     return () if kind == REDUCE else original(self, kind, item)
 
 
@@ -208,14 +211,14 @@ def both_copies_accepted(_: object, self: AttemptTable, *attempt: Any) -> Attemp
 
 @MUTANTS.patch(AttemptTable, "_release_if_abandoned")
 def copied_task_freed(_: object, self: AttemptTable, attempt: Attempt) -> None:
-    """Free the task of every attempt that ends without success, even if another one is live."""
+    """Reassign a task whenever an attempt of it fails, even if another attempt is still running."""
     self.release(attempt.kind, attempt.item)
 
 
 @MUTANTS.patch(AttemptTable, "_supersede")
 def rest_of_lost_run_forgotten(_: object, self: AttemptTable, attempt: Attempt) -> None:
-    """When a backup copy wins one split of a worker's uncommitted run, do not reassign the other
-    splits of that run."""
+    """When a backup copy finishes one of the splits that a worker has read but not committed, do
+    not reassign that worker's other uncommitted splits."""
     self._retire(attempt, "superseded")
     self.superseded.add(attempt.number)
 
@@ -250,7 +253,8 @@ def lost_chunks_taken_as_empty(original: Any, self: Dispatcher, now: int, report
 def empty_splits_forgotten(
     original: Any, self: AttemptTable, attempt: Attempt, outcome: str
 ) -> None:
-    """Do not free the splits after the end of a stream when the attempt that found it is lost."""
+    """When the attempt that found the end of a stream is lost, do not reassign the splits after
+    that end."""
     self.empty_splits.pop(attempt.number, None)
     original(self, attempt, outcome)
 
@@ -288,7 +292,8 @@ def buffer_not_read(original: Any, *arguments: Any) -> Any:
 
 @MUTANTS.patch(StreamRouter, "_unread_split")
 def every_worker_decodes(_: object, self: StreamRouter, worker: WorkerState) -> Any:
-    """Assign a chunk like any other split, although its stream has a reader."""
+    """Assign the chunks of a stream to any worker, although one worker is already decoding the
+    stream."""
     return self._free.first_from(0)
 
 
@@ -315,7 +320,8 @@ def notes_not_journaled(original: Any, self: Scheduler, record: object) -> Any:
 
 @MUTANTS.patch(JobState, "notes")
 def dropped_notes_reported(_: object, self: JobState) -> Any:
-    """Report all notes in the journal, also those of runs that were dropped."""
+    """Report all notes about the input that the journal has, even those that belong to dropped
+    files of map output."""
     return tuple(note for notes in self._notes.values() for note in notes)
 
 

@@ -142,7 +142,8 @@ class SimulatedCoordinator(Process):
         cluster.queue.schedule_random(cluster.plan["sync"], self._publish, job, work, step + 1)
 
     def _find_output(self, part: OutputAccepted) -> str:
-        """Return the path of a part whose checksum is valid; "" if there is none."""
+        """Return the path of an intact copy of an output part, under its published or its temporary
+        name; "" if there is none."""
         for path in (output_name(part.partition), part.path):
             if self.cluster.disk.exists(path):
                 data = self.cluster.disk.read(path)
@@ -164,7 +165,8 @@ def encode_record(record: object) -> bytes:
 
 
 def decode_records(data: bytes) -> tuple[list[Any], int]:
-    """Return (the records before the first invalid one, their size in bytes)."""
+    """Decode a journal up to its first invalid record. Return the valid records, and their size in
+    bytes."""
     records: list[object] = []
     offset = 0
     while offset + HEADER.size <= len(data):

@@ -1,10 +1,14 @@
 """Simulated worker: the worker's side of the protocol, with words instead of kernels.
 
-It guarantees the same as a real one (one task at a time, one table, a run names every split since
-the last commit, private files) and no more: it may be paused at any moment, die with a file half
-reported, and continue after the scheduler has dropped it.
+It gives the same guarantees as a real worker. It runs one task at a time, keeps its map output in
+one table, and writes only files of its own. Each sorted run (a file of map output) that it commits
+names every split since the last commit.
 
-Files: a run contains the counts of each partition with a checksum, an output contains sorted lines.
+It guarantees nothing else: it may be paused at any moment, die before it has reported a file, and
+continue after the scheduler has dropped it.
+
+A run contains the word counts of each partition with a checksum. An output file contains sorted
+lines.
 """
 
 from __future__ import annotations
@@ -154,7 +158,7 @@ class SimulatedWorker:
             self.host.report(self, Join(self.node))
 
     def reconnect(self, link: Link) -> None:
-        """Join again over a new connection, with the table unchanged."""
+        """Join the coordinator again over a new connection, keeping the uncommitted map output."""
         self.link = link
         self._inbox.clear()
         self.join()
@@ -264,7 +268,8 @@ class SimulatedWorker:
             self._decode(task, use)
 
     def _decode(self, task: Map, use: Callable[[Map, Chunk], None]) -> None:
-        """Decode up to the end of a split; each chunk takes time, also one that is skipped."""
+        """Decode a stream up to the end of the task's split. Each chunk takes virtual time, even
+        one that is skipped."""
         if chunk := self._cursor.result(task):
             use(task, chunk)
             return
@@ -349,7 +354,8 @@ class SimulatedWorker:
         self._reduce_keys(task, counts)
 
     def _reduce_keys(self, task: Reduce, counts: Counter[str]) -> None:
-        """Reduce key by key; only a key that ends the process takes time."""
+        """Reduce a partition key by key, and write and report its output. A bad key is skipped, or
+        makes the worker exit after a delay."""
         skipped = 0
         for key, word in enumerate(sorted(counts)):
             exit_code = self.host.bad_records.keys.get(word)

@@ -169,8 +169,8 @@ class MapReduceCluster(CoordinatorHost):
         return str(self.coordinator.scheduler.status())
 
     def _check_outcome(self) -> None:
-        """Stop the coordinator when the job has ended; a worker that missed its `Stop` message
-        notices the disconnect."""
+        """If the job has ended, check its result, and end the coordinator and the remaining
+        workers. Otherwise check the invariants of streams."""
         coordinator = self.coordinator
         if coordinator is None:
             return
@@ -225,8 +225,8 @@ class MapReduceCluster(CoordinatorHost):
             self.crash_coordinator()
 
     def crash_coordinator(self) -> None:
-        """Crash the coordinator (SIGKILL): supervised workers end with it or a little later; files
-        stay."""
+        """Kill the coordinator as with SIGKILL. The workers that it started end with it or a little
+        later, and no file is lost."""
         if self.coordinator is None:
             return
         super().kill(self.coordinator)

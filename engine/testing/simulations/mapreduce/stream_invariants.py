@@ -41,7 +41,8 @@ class StreamChecker:
         self._reported: set[str] = set()
         self._sent: set[str] = set()
         self._free_inputs: set[str] = set()
-        """Paths of the first and the last free split before the scheduler's current step."""
+        """Input paths of the first and the last unassigned split, as they were before the
+        scheduler's current loop iteration."""
 
     def on_restart(self) -> None:
         self._reported.clear()

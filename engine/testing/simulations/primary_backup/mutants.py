@@ -55,7 +55,8 @@ def incomplete_backup_promoted(original: Any, self: ViewService, now: Nanos) -> 
 
 @MUTANTS.patch(StoreServer, "_replicate")
 def transfer_races_with_forward(original: Any, self: StoreServer, now: Nanos) -> None:
-    """Apply operations during a transfer, without including them in it."""
+    """Let the primary apply operations while it transfers its state to the backup, without
+    including them in the transfer."""
     if self._current_chunk is not None and self.acknowledged_view == self.view.number:
         self._apply_acknowledged(len(self._queue))
         self._current_chunk = self._current_chunk._replace(
@@ -66,7 +67,7 @@ def transfer_races_with_forward(original: Any, self: StoreServer, now: Nanos) ->
 
 @MUTANTS.patch(KeyTable, "import_chunk")
 def sessions_not_transferred(original: Any, self: KeyTable, chunk: CopyChunk) -> None:
-    """Omit the duplicate-request table from a transfer."""
+    """Omit the duplicate-request table when the state is transferred to a new backup."""
     original(self, chunk._replace(sessions=()))
 
 

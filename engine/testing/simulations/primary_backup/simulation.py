@@ -135,8 +135,8 @@ class StoreCluster(ClientCluster):
             self.kill_named(name)
 
     def _restart_view_service(self) -> None:
-        """Restart the view service without its state; a new server pings it first, and the old
-        primary dies."""
+        """Restart the view service without its state. Also start a new server, which can ping it
+        before the old ones do, and kill the old primary soon afterwards."""
         primary = self.live_process(self.view_service.primary)
         if primary is not None:
             self.queue.schedule(200 * MILLISECOND, self.kill, primary)

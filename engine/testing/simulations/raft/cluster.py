@@ -1,4 +1,4 @@
-"""Nodes of a simulated Raft cluster: their disks, runs, crashes, and changes of members."""
+"""Nodes of a simulated Raft cluster: their disks, starts, crashes and membership changes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ MemberList = tuple[tuple[int, str, bool], ...]
 
 
 class NodeGroup(NodeCluster):
-    """Nodes by name. A name is an address; the node ID behind it changes when the disk is wiped."""
+    """The nodes of a simulated Raft cluster, by name. A name is also the node's address; the node
+    ID behind it changes when the disk is wiped."""
 
     checker: InvariantChecker
     node_class: type[SimulatedNode] = SimulatedNode
@@ -161,8 +162,8 @@ class NodeGroup(NodeCluster):
         self._create_disk(name, b"")
 
     def change_members(self) -> None:
-        """Request another configuration from the leader: one more member, one fewer, another, or
-        several changes at once."""
+        """Ask the leader for a random membership change, which adds, removes, promotes or demotes
+        one or several members."""
         leader, rng = self.leader(), self.queue.rng
         if leader is None:
             return

@@ -50,7 +50,8 @@ from engine.testing.simulator.runner import InvariantViolation
 
 
 class ExpectedLog:
-    """Expected log of a node: hard state, base, and the terms of the entries after the base."""
+    """The log that a node is expected to have: its term and vote, the last entry that its snapshot
+    covers (the base), and the terms of the entries after that."""
 
     def __init__(
         self, term: int, vote: int, base: int, base_term: int, terms: Iterable[int]
@@ -61,7 +62,7 @@ class ExpectedLog:
 
     @classmethod
     def found(cls, log: RecoveredLog) -> ExpectedLog:
-        """Return the log that recovery found."""
+        """Convert the log that a node has recovered from its disk into an `ExpectedLog`."""
         return cls(log.term, log.vote, log.base.last, log.base.term, log.terms)
 
     @property
@@ -107,8 +108,8 @@ class ExpectedDisk:
         count."""
 
     def has_entry(self, index: int, term: int) -> bool:
-        """Return whether the disk has this entry, has a snapshot that covers it, or is bound to
-        restore it."""
+        """Return whether the disk has this entry or a snapshot that covers it. An entry that was
+        lost through damage counts too, since the node must restore it before it votes."""
         logs = [log for log in (self.durable, self.promised) if log is not None]
         return any(index <= log.base or log.term_at(index) == term for log in logs)
 
@@ -127,7 +128,7 @@ class InvariantChecker:
         self.applied_log: list[tuple[int, int, int]] = [(0, 0, 0)]
         """Applied entries by index: term, checksum of the body, digest of all commands up to it."""
         self.commit_index = self.commit_term = 0
-        """Last entry that any node has committed, and its term."""
+        """Index and term of the last entry that any node has committed."""
 
     def disk(self, member: int) -> ExpectedDisk:
         disk = self.disks.get(member)
@@ -156,8 +157,8 @@ class InvariantChecker:
     def _discards_log(
         self, disk: ExpectedDisk, previous: list[LogWrite], base: SnapshotMarker
     ) -> bool:
-        """Return whether this snapshot replaces the whole log, because the log has another entry at
-        its index."""
+        """Return whether the snapshot `base` replaces the whole log. It does if the log lacks the
+        snapshot's last entry, or has an entry of another term at that index."""
         log = disk.durable.copy()
         earlier = [record for _, records in disk.pending[:-1] for record in records]
         for record in earlier + previous:

@@ -169,7 +169,7 @@ def acknowledged_before_fsync(original: Any, self: Raft, link: Link, message: Me
 def stale_reply_moves_match(
     original: Any, self: Leader, progress: Progress, reply: AppendReply
 ) -> None:
-    """Treat every acknowledgement as that of the latest message, however old it is."""
+    """Treat every acknowledgement, however old, as one for the latest message."""
     original(self, progress, reply._replace(match=progress.next - 1))
 
 
@@ -268,7 +268,8 @@ def damage_treated_as_torn_write(*_: object) -> None:
 
 @MUTANTS.patch(Progress, "chunk_retry_at")
 def lost_chunk_resent_late(_: object, self: Progress, heartbeat: Nanos) -> Nanos:
-    """Resend a lost snapshot chunk only after a heartbeat interval without other messages."""
+    """Resend a lost snapshot chunk only once the leader has sent nothing else for a heartbeat
+    interval."""
     return self.last_sent_at + heartbeat
 
 

@@ -178,7 +178,7 @@ class SimulatedNode(Process):
         super().__init__(cluster, name, "replica", raft)
 
     def make_server(self, raft: Raft, store: SnapshotStore, limits: ServerLimits) -> RaftServer:
-        """Create the server of this run with its state machine."""
+        """Create the node's `RaftServer` and its state machine."""
         self.state = CountingStateMachine(self)
         return RaftServer(raft, self, self.log, store, self.state, limits)
 

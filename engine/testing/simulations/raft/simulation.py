@@ -105,8 +105,8 @@ class RaftCluster(NodeGroup):
     def __init__(
         self, seed: int, fixed_shape: Mapping[str, Any] | None = None, **options: Any
     ) -> None:
-        """Create the cluster. With `fixed_shape`, these values replace the drawn ones and there are
-        no faults and no clients: the caller drives the cluster."""
+        """Create the cluster. If `fixed_shape` is given, its values replace those drawn from the
+        seed. There are then no faults and no clients: the caller drives the cluster."""
         if fixed_shape is not None:
             options["unsupported_fault"] = "staged"
         super().__init__(seed, self.shape, self.faults, fixed_shape or {}, **options)
@@ -184,8 +184,8 @@ class RaftCluster(NodeGroup):
             self.propose_to(node, client, b"%d.%d" % (client, self._last_context))
 
     def _keep_reading(self) -> None:
-        """Keep reading after the fault period, so that requests that wait for a leader's next
-        message complete."""
+        """Keep sending reads to the leader after the fault period. They make it send messages to
+        its followers, so that requests which wait for its next message can complete."""
         leader = self.leader()
         if leader is not None:
             self.read_at(leader, 0)
@@ -261,7 +261,8 @@ class RaftCluster(NodeGroup):
         return newest is not None and newest.raft.membership.has_quorum(lambda m: m in running)
 
     def _commit_one_more(self, deadline: Nanos) -> None:
-        """Propose until all running members have applied the command."""
+        """Propose a command, with retries, until all running members have applied it. Raises
+        InvariantViolation at the deadline."""
         before = self.completed
         propose_at = self.queue.now
         while not (self.completed > before and self._all_applied()):

@@ -62,8 +62,8 @@ def has_consumer_groups(seed: int) -> bool:
 
 
 class GroupTraffic:
-    """The simulated clients that produce and consume a Redis stream through these gateways, and
-    their history."""
+    """The simulated clients that produce and consume a Redis stream through gateways, and their
+    history."""
 
     def __init__(self, cluster: StoreGroup, gateways: Sequence[SimulatedGateway]) -> None:
         self.cluster, self.history, self.token_count = cluster, History(), 0
@@ -110,7 +110,7 @@ class Consumer:
         self._traffic, self._cluster, self._queue = traffic, traffic.cluster, traffic.cluster.queue
         self.gateway, self.name, self._group = gateway, f"consumer {number}", GROUPS[0]
         self.words: tuple[bytes, ...] = ()
-        """Command that has no reply yet."""
+        """Words of the command that is waiting for its reply."""
         self.reply: bytes | None = _NO_GROUP
         """Reply to the last command, unless it has failed."""
         self._received: dict[str, list[bytes]] = {group: [] for group in GROUPS}

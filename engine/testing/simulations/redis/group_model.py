@@ -49,7 +49,8 @@ class _Stream:
         self.values, self.groups = values, groups
 
     def run(self, *words: bytes) -> Reply:
-        """Run a command; a blocking one has either found something or timed out."""
+        """Apply a command to the stream, and return its reply. A blocking command does not wait: if
+        it finds nothing, it replies as after its timeout."""
         match words:
             case b"XADD", *_, value:
                 self.values += (value,)

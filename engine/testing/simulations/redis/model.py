@@ -45,14 +45,15 @@ def _get(keys: Keys, key: bytes) -> Any:
 
 
 def _set(keys: Keys, key: bytes, value: int | Sequence[object]) -> None:
-    """Change the value of a key, which keeps its expiry unless it becomes empty."""
+    """Change the value of a key, and keep its expiry. An empty value deletes the key."""
     _, expires = keys.pop(key, (None, False))
     if value:
         keys[key] = value, expires
 
 
 def _run(keys: Keys, name: bytes, key: bytes, *args: bytes) -> Reply:
-    """Run a command; a blocking one has either found something or timed out."""
+    """Apply a command to `keys`, and return its reply. A blocking command does not wait: if it
+    finds nothing, it replies as after its timeout."""
     value = _get(keys, key)
     match name:
         case b"GET":

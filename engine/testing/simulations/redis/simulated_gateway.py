@@ -163,7 +163,8 @@ def _observe(original: Any, pipeline: Pipeline, job: Job, result: Result) -> Any
 
 
 def _on_batch(owners: list[Any], calls: list[Any], truncated: list[Any], error: bytes) -> None:
-    """Deliver the responses to plain commands, none of which is long enough to be truncated."""
+    """Pass each response in a batch of Redis commands, or else `error`, to its receiver.
+    `truncated` is ignored, because no response in the simulation is that long."""
     for receiver, response in calls:
         if response is None:
             receiver.on_error(EncodedReply(error))

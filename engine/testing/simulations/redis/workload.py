@@ -206,7 +206,8 @@ class RedisTraffic:
         )
 
     def _pop_at_isolated_leader(self, client: RedisClient, wait_until: Wait) -> None:
-        """Pop at a leader that cannot commit any more, and then again at the next one."""
+        """Pop from a list while the leader is cut off and cannot commit, and pop again after the
+        partition has healed."""
         cluster = self.cluster
         self._complete(client, "jobs", "RPUSH a token", wait_until)
         if (leader := cluster.leader()) is not None:

@@ -11,9 +11,10 @@ A record is updated when a group applies an entry for the first time on any of i
 7. A lease lasts for its TTL after the last keep-alive request, and its ID is unique.
 8. The operations on each key are linearizable (`engine.verify`).
 9. Keys that are only written together are equal in every read.
-10. Once all faults have ended, every group serves the shards that it owns and keeps no others,
-    and every client gets its responses.
-11. A new group with the number of another one adopts no configuration and serves no shard.
+10. Once all faults have ended, every group serves the shards that it owns and keeps no others, and
+    every client gets its responses.
+11. A new group that is started under another group's number adopts no configuration and serves no
+    shard.
 12. Groups adopt only the configurations of their own controller.
 13. While the target of a move is down, a new client reaches the shard, and the move can be called
     off or replaced by another.
@@ -180,7 +181,8 @@ class ShardInvariantChecker(WriteChecker):
         expected.renewed_at = max(expected.renewed_at, requested_at)
 
     def _end_lease(self, lease: int) -> None:
-        """Check that a lease whose key was deleted has lasted long enough."""
+        """Record that a lease has ended because its key was deleted, and check that it lasted for
+        its TTL (invariant 7)."""
         expected = self.leases.get(lease)
         if expected is None:
             return  # the client never received its id

@@ -65,7 +65,7 @@ def refused_request_gets_new_session(original: Any, self: ShardCore, *arguments:
 
 @MUTANTS.patch(GroupState, "_apply_frames")
 def ownership_checked_on_arrival(original: Any, self: GroupState, frames: list[bytes]) -> Any:
-    """Carry out requests that had arrived before the shard was frozen."""
+    """Apply requests to a shard that is frozen for a move, if they arrived before the freeze."""
     answers = original(self, frames)
     for shard, (positions, batch) in group_by_shard(frames).items():
         if shard in self.frozen:
@@ -145,7 +145,8 @@ def first_group_without_consent(original: Any, self: Conversion, *arguments: Any
 
 @MUTANTS.patch(ControllerStore, "_has_configuration_of")
 def old_controller_followed(original: Any, *arguments: Any) -> bool:
-    """Send a group the next configuration without comparing its current one."""
+    """Let the controller send a group the next configuration without checking that the group's
+    current one matches its own."""
     return True
 
 
@@ -164,7 +165,8 @@ def foreign_group_answers(original: Any, state: GroupState, message: object) -> 
 
 @MUTANTS.patch(ShardRequestHandler, "read_snapshot")
 def snapshot_without_identities(original: Any, *arguments: Any) -> Any:
-    """Forget the identities when a snapshot is loaded."""
+    """Forget the group's identity and its copy of the controller's registry when a snapshot is
+    loaded."""
     state = original(*arguments)
     state.identity, state.registry = "", None
     return state
@@ -215,7 +217,8 @@ def resumed_while_copied(original: Any, *arguments: Any) -> Any:
 
 @MUTANTS.patch(GroupState, "_load")
 def late_install(original: Any, self: GroupState, command: LoadShard) -> None:
-    """Install a shard again, as it was, when the last part of its copy arrives twice."""
+    """When the last part of a shard's copy arrives twice, install that copy again, which undoes the
+    writes in between."""
     shard, copies = command.shard, vars(self).setdefault("installed", {})
     if command.digest is not None and shard in self.serving and shard in copies:
         machine = self.new_machine(shard)
@@ -244,7 +247,8 @@ def _repeat_last_part(original: Any, self: ShardMover, now: Nanos) -> Any:
 
 @MUTANTS.patch(ShardCopy, "read")
 def last_entries_not_copied(original: Any, self: ShardCopy, size: int) -> Any:
-    """Leave out the entries that followed the snapshot."""
+    """When a shard is copied to another group, leave out the log entries that followed its
+    snapshot."""
     self.tap.clear()
     return original(self, size)
 
@@ -309,7 +313,7 @@ def lease_ids_repeated(original: Any, self: GroupState, shard: int) -> Any:
 def revision_starts_again(
     original: Any, self: GroupState, shard: int, machine: KvStateMachine, since: int
 ) -> None:
-    """Continue an arrived shard with a lower revision."""
+    """Lower the revision of a shard when another group takes it over."""
     if shard in self.arriving and machine.revision > 1:
         machine.revision -= 1
     original(self, shard, machine, since)
@@ -317,7 +321,7 @@ def revision_starts_again(
 
 @MUTANTS.patch(GroupState, "_on_shard_changed")
 def leases_of_idle_shards_stay(original: Any, self: GroupState, shard: int, served: Any) -> None:
-    """End the leases of a shard only with its next request."""
+    """Let the leases of a shard expire only when the shard gets its next request."""
     original(self, shard, served)
     self._deadlines.clear()
 

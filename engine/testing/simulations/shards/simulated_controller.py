@@ -1,5 +1,5 @@
-"""Simulated shard controller: replicas with the production store and admission, which share a log
-in place of Raft."""
+"""Simulated shard controller. Its replicas run the production code that stores configurations and
+admits groups, but share one log instead of using Raft."""
 
 from __future__ import annotations
 

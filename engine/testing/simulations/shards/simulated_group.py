@@ -29,7 +29,7 @@ class ShardHost(StoreNetwork):
 
 
 class CheckedShardHandler(ShardRequestHandler):
-    """Request handler of one run of a replica, with invariant checks."""
+    """Request handler with invariant checks, for one process of a simulated replica."""
 
     digest_interval = DIGEST_INTERVAL
     part_bytes = 300  # so that a copy has several parts

@@ -125,7 +125,8 @@ class ShardedCluster(OperatedStore):
     # --- groups ----------------------------------------------------------------------------------
 
     def _create_store(self) -> None:
-        """Create the first configuration, and turn the groups' stores into parts of one."""
+        """Publish the first configuration, and start converting the groups' plain stores into one
+        sharded store."""
         first = {1: self.groups[1].endpoints} if self.plan["grown"] else None
         self.publish(initial_sharding(self.plan["shards"], self.controller_names, first))
         if first is None:
@@ -193,8 +194,8 @@ class ShardedCluster(OperatedStore):
         """Return a configuration that cancels all moves, by assigning each shard to the group that
         served it last.
 
-        That group may have handed the shard over since, as can happen between an operator's look at
-        the groups and the change.
+        That group may have handed the shard over by now, as when an operator cancels a move too
+        late.
         """
         holders = {n: one.holder for n, one in enumerate(self.invariants.shards) if one.holder}
         endpoints = {number: group.endpoints for number, group in self.groups.items()}
@@ -295,8 +296,12 @@ class ShardedCluster(OperatedStore):
         self._stop_target_at_handover(shard, target)
 
     def _stop_target_at_handover(self, shard: int, target: int) -> None:
-        """Stop the target of a move, or slow its disks down, when the shard has just been frozen,
-        and perhaps call the move off too late. Everything must settle once the target is back."""
+        """Move a shard, and disturb the group `target` as soon as the old owner has stopped serving
+        it.
+
+        The target is stopped or gets slow disks, and sometimes the move is called off too late.
+        Everything must settle once the target is back.
+        """
         self._deadline = self.queue.now + LIVENESS_TIMEOUT
         record, group = self.invariants.shards[shard], self.groups[target]
         self.publish(assign_shard(self.newest, shard, target))
