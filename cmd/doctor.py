@@ -20,7 +20,7 @@ OK, WARN, FAIL = "OK", "WARN", "FAIL"
 OLDEST_PYTHON = (3, 11)
 
 MEMORY_PER_WORKER = 512 << 20
-"""Memory that a worker takes by default, if there is enough."""
+"""Bytes of memory that a worker takes by default, on a machine that has this much for each core."""
 FREE_DISK_MIN = 1 << 30
 OPEN_FILES_MIN = 1024
 SYNC_SLOW_SECONDS = 0.020
@@ -137,7 +137,7 @@ def zeromq() -> Finding:
 
 
 def packages() -> Finding:
-    """Check the versions of the required packages, and the modules that engine uses."""
+    """Check that the required packages are recent enough and can be imported."""
     from engine_cmd.installation import REQUIRED, dependency_problem, installed_version, package_of
 
     if (problem := dependency_problem()) is not None:
@@ -172,7 +172,7 @@ def extras() -> Finding:
 
 
 def fork() -> Finding:
-    """Fork a child that forks another one, as workers and their replacements are started."""
+    """Check that a forked child can itself fork, since workers are started that way."""
     import time
 
     started = time.perf_counter()
@@ -236,8 +236,8 @@ def page_size() -> Finding:
 
 
 def sockets() -> Finding:
-    """Check that the temporary folder, where local endpoints are, is writable and its path short
-    enough."""
+    """Check that Unix sockets can be created in the temporary folder, and that their paths are
+    short enough."""
     import socket
     import tempfile
 
@@ -255,7 +255,8 @@ def sockets() -> Finding:
 
 
 def filesystem() -> Finding:
-    """Check the file system of the current folder, where outputs and temporary files go."""
+    """Warn if the current folder, where outputs and temporary files go, is in memory, on a network
+    file system, or deleted with its container."""
     kind = _filesystem_of(os.getcwd())
     found = f"{os.getcwd()} is on {kind or 'an unnamed filesystem'}"
     if kind in VOLATILE:
@@ -276,8 +277,8 @@ def disk() -> Finding:
 
 
 def sync() -> Finding:
-    """Measure how long a small append takes to reach the disk. A job waits this long many times for
-    its journal, and once for each output file."""
+    """Measure how long it takes to sync a small append to the disk. A job waits for many such syncs
+    of its journal, and for one of each output file."""
     import statistics
     import tempfile
 

@@ -201,7 +201,8 @@ class Parser(argparse.ArgumentParser):
 
 
 def address_mapping(text: str) -> tuple[str, str]:
-    """Parse `ADDRESS=WAY` of `--via`."""
+    """Parse a value of `--via` into (address of a server, address of the proxy or tunnel that leads
+    to it)."""
     address, _, way = text.partition("=")
     if not address or not way:
         raise argparse.ArgumentTypeError(f"{text!r} is not ADDRESS=WAY")
@@ -218,7 +219,7 @@ def to_float(text: str) -> float:
 
 
 def seconds(text: str) -> float | None:
-    """Parse a positive number of seconds, or `never`."""
+    """Parse a positive number of seconds. Return None for the word `never`."""
     if text == "never":
         return None
     value = to_float(text)
@@ -256,7 +257,8 @@ def float_between(first: float, last: float) -> Callable[[str], float]:
 
 
 def keyring_path(text: str) -> str:
-    """Parse `--keys`: a key folder, or one of several keys in it."""
+    """Check the value of `--keys`, and return it. It is a key folder, or FOLDER/NAME for one key in
+    such a folder."""
     if not os.path.isdir(text) and not os.path.isfile(f"{text}.secret"):
         raise argparse.ArgumentTypeError(
             f"{text!r} is not a key folder: `engine keys new` creates one"

@@ -181,7 +181,8 @@ def _read_public_key(public: str) -> tuple[str, str]:
 
 
 def _update_allowed(folder: str, change: Callable[[dict[str, Allowed]], None]) -> None:
-    """Rewrite the list of allowed keys; comments and unchanged lines stay."""
+    """Let `change` modify the allowed keys of a key folder, and write their list back. Comments in
+    the list are kept."""
     from engine.storage.files import DirectoryLock
     from engine.wire import keyring
 

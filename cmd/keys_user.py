@@ -147,7 +147,8 @@ def _read_users(path: str) -> dict[str, User]:
 
 
 def _update_users(folder: str, change: Callable[[dict[str, User]], None]) -> None:
-    """Rewrite the file of users; comments stay."""
+    """Let `change` add or remove users of the Redis gateway, and write their file back. Comments in
+    the file are kept."""
     from engine.redis.users import USERS_FILE, parse_users
     from engine.storage.files import DirectoryLock
     from engine.wire.keyring import check_key_folder, read_private

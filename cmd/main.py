@@ -164,7 +164,8 @@ def is_stdout_error(error: OSError) -> bool:
 
 
 def dispatch(argv: list[str]) -> int:
-    """Call the verb's own `main` with the rest of the line."""
+    """Run the command that the first word of `argv` names, or print the help or the version. Return
+    the exit code."""
     verb, rest = (argv[0], argv[1:]) if argv else ("--help", [])
     if verb in ("--version", "-V", "version"):
         from engine import __version__

@@ -94,8 +94,8 @@ class JobFlags:
             self._parser.add_argument(name, dest="job_flags", **details)
 
     def _leave_out(self, *declaration: object) -> None:
-        """Ignore a declaration that the benchmark does not pass on: the inputs, `--resume` and
-        `--force`."""
+        """Ignore the declaration of an argument that the benchmark does not pass on to its runs:
+        the inputs, `--resume` or `--force`."""
 
     positional = positionals = exclusive_flags = _leave_out
 

@@ -52,7 +52,8 @@ def _percent(text: str) -> float:
 
 
 def check_page_path(flags: Namespace) -> None:
-    """Raise UsageError unless the page can be written. Call it before measuring."""
+    """Raise UsageError if an HTML report is wanted but cannot be written. Call this function before
+    measuring."""
     from engine.bench.page import HEAD
     from engine_cmd.instruments.arguments import require_page_path
 
@@ -70,7 +71,8 @@ def show_progress(text: str) -> None:
 
 
 def print_report(flags: Namespace, report: Report) -> None:
-    """Print the result, and write its page."""
+    """Print a benchmark's report as text, Markdown or JSON. Also write its HTML page, unless
+    `--no-html` was given."""
     from engine.bench.machine import machine_line
     from engine.bench.results import tables_of, to_json
 

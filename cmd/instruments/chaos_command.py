@@ -98,7 +98,8 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
 def _run_program(
     command: list[str], flags: Namespace, kinds: list[str], seed: int, evidence: EvidenceFolder
 ) -> tuple[ProgramRun, int | None]:
-    """Run the program and its check; return the run, and the exit code of the check."""
+    """Run the user's command against a temporary store under faults, and then its `--check` if the
+    command has succeeded. Return the run, and the check's exit code or None."""
     from engine.testing.kill_tests.program_run import ProgramRun, program_faults
     from engine.testing.kill_tests.temporary_store import TemporaryStore
 

@@ -84,7 +84,8 @@ def add_flags(parser: Parser, seconds: int, replicas: int) -> None:
 
 
 def add_common_flags(parser: Parser, duration: str, replicas: int, evidence: str) -> None:
-    """Add the flags of all modes that start replicas of engine."""
+    """Add the flags that all modes of `engine chaos` which start engine's own replicas have in
+    common, such as `--seconds` and `--seed`."""
     help_text = f"how long to inject faults (default: {duration})"
     parser.option("--seconds", "S", help_text, type=int_between(1, SECONDS_MAX), default=0)
     parser.option("--seed", "N", "seed of the faults (default: random)", type=non_negative_int)
@@ -255,7 +256,8 @@ def print_list(as_json: bool) -> int:
 
 
 def _details(report: dict[str, Any], folder: str) -> Iterator[str]:
-    """Yield a table of figures, and a command that examines the history."""
+    """Yield the report's lines with the figures of a fault test. After a failure, add a command
+    that examines the recorded history."""
     times = report["recovery_seconds"]
     operations, checked = report["operations"], report["judged"]
     disks, missed = report["disks"], sum(report["without_effect"].values())

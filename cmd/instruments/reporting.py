@@ -18,7 +18,8 @@ from engine_cmd.instruments.verdicts import EXIT_CODES
 
 
 def evidence_flag(parser: Parser, old: Old, contents: str) -> None:
-    """Add `--evidence`, and its earlier spelling."""
+    """Add `--evidence`, with `old` as its deprecated spelling. `contents` says in the help what the
+    folder keeps."""
     help_text = (
         f"a new folder in which to keep {contents} (default: a folder is kept only after a failure)"
     )

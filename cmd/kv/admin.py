@@ -279,7 +279,7 @@ def _status_json(replica: ReplicaInfo | AdminEndpoint, status: Status | None) ->
 
 
 def _slow_request_json(request: SlowRequest) -> dict[str, object]:
-    """Return a slow request for JSON."""
+    """Convert an entry of a replica's log of slow requests to a JSON object."""
     from engine.kv.server.slowlog import format_key
 
     return {**request._asdict(), "key": format_key(request.key, request.cut)}

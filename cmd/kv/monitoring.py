@@ -81,7 +81,7 @@ def _parse(parser: Parser, argv: list[str]) -> tuple[Namespace, MonitoredStore]:
 
 
 def _group(text: str) -> tuple[int, str]:
-    """Parse `N=CLUSTER` of `--group`."""
+    """Parse a value of `--group`, `N=CLUSTER`, into the group's number and its addresses."""
     number, _, cluster = text.partition("=")
     if not number.isdecimal() or not cluster:
         raise ArgumentTypeError(f"{text!r} is not N=CLUSTER, such as 1=A,B,C")

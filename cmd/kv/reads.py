@@ -249,7 +249,7 @@ def _print_pages_json(store: Store, pages: Iterator[Page], *, keys_only: bool) -
 
 
 def _error_json(error: EngineError | None) -> dict[str, object]:
-    """Return the fields that every JSON result has for its error."""
+    """Return the JSON fields that describe `error`; without one, only `"error": None`."""
     if error is None:
         return {"error": None}
     return {"error": str(error), "exit_code": error.exit_code, "detail": ""}

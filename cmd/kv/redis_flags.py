@@ -203,7 +203,8 @@ class RedisPorts:
         return None if self._listener is None else self._address_of
 
     def flags_of(self, replica: ReplicaInfo) -> list[str]:
-        """Return the flags for Redis clients that differ between replicas. Raises UsageError."""
+        """Return those `--redis-…` arguments of a replica's process that differ from replica to
+        replica. Raises UsageError."""
         assert self._listener is not None
         found = _announce_flags(self._listener, replica.port_owner - 1, f"replica {replica.id}")
         if replica.inherits:

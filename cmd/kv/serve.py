@@ -90,7 +90,8 @@ def serve(argv: list[str]) -> int:
 
 
 def _serve_host(flags: Namespace, argv: list[str], given: ReplicaConfig) -> None:
-    """Run the replica or the replicas in the folder of a host."""
+    """Run `engine kv serve` in a folder that has a cluster file. That starts this host's replica
+    or, for a sharded store without `--replica`, all of this host's replicas."""
     from engine.kv.class_data import not_a_class
     from engine.kv.hosts import replica as host
 

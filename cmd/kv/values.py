@@ -57,7 +57,7 @@ def read_bytes(
 
 
 def write_value(path: str, value: bytes) -> None:
-    """Write a value to a file, byte for byte; an existing one keeps its permissions."""
+    """Write a value to a file, byte for byte. An existing file keeps its permissions."""
     write_chunks(path, iter([value]), keeps_mode=True)
 
 

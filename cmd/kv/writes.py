@@ -76,7 +76,8 @@ def delete(argv: list[str]) -> int:
 
 
 def _confirm_deleting_all(store: Store) -> None:
-    """Raise RefusedError unless the user agrees: an empty prefix is often an unset variable."""
+    """Ask the user before all keys are deleted, since an empty prefix often comes from an unset
+    shell variable. Raises RefusedError unless the user agrees or the store is empty."""
     count = store.count()
     if count and not confirm(f"The prefix is empty. Delete the whole store's {count_keys(count)}?"):
         raise RefusedError("Nothing was deleted: give a prefix, or --yes to delete all keys.")

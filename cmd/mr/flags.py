@@ -63,7 +63,8 @@ def run_arguments(parser: Declarations, *, app: bool = True) -> None:
 
 
 def place_arguments(parser: Declarations) -> None:
-    """Add the flags that say where a job runs."""
+    """Add the flags that say where a job runs and with how many workers: `--on`, `--conf` and
+    `--workers`."""
     help_text = (
         "where the job runs: inline (this process), local (worker processes), spark (the cluster "
         "of spark-submit), spark://HOST:PORT (a standalone master) or sc://HOST:PORT (Spark "

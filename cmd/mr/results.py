@@ -19,7 +19,8 @@ if TYPE_CHECKING:
 def print_summary(
     request: Request, summary: Summary, top: int | None, as_json: bool, keeps_output: bool = True
 ) -> None:
-    """Print the result of a finished job, with its `top` largest values."""
+    """Print the result of a finished job. With `top`, also print that many of its keys, those with
+    the largest values."""
     table = []
     warnings = list(summary.warnings)
     if top:

@@ -51,7 +51,8 @@ def run_watched(request: Request, port: int | None, report: str | None) -> Summa
 
 
 def _save(path: str, status: Status) -> None:
-    """Write the report. If that fails, the result or the error of the job is still printed."""
+    """Write a job's report to `path`. If that fails, only print a notice, so that the job's own
+    result or error is still printed."""
     try:
         write_report(path, status)
     except OSError as error:

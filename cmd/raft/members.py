@@ -126,7 +126,7 @@ def _change(
         members = {seat.id: (seat.address, seat.role != LEARNER) for seat in status.seats}
 
         def take(number: int) -> bool:
-            """Remove a member, and return whether it votes."""
+            """Remove a member from the new list of members, and return whether it was a voter."""
             if number not in members:
                 raise UsageError(f"There is no member {number}.")
             return members.pop(number)[1]

@@ -183,7 +183,8 @@ def call(argv: list[str]) -> int:
 def _parse_arguments(
     definition: ReplicatedClass, method: str, words: list[str]
 ) -> tuple[list[object], dict[str, object]]:
-    """Return the arguments and keywords of a call. Raises UsageError if they do not fit."""
+    """Convert the words of a command line to positional and keyword arguments for `method`,
+    following its annotations. Raises UsageError if they do not fit its signature."""
     from inspect import formatannotation, signature
 
     from engine.replicated.text_values import annotation_of, from_text
