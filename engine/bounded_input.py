@@ -76,7 +76,8 @@ def _blocks_of_lines(file: BufferedIOBase, limit: int, name: str) -> Iterator[li
 
 
 def parse_json(text: str | bytes, **options: Any) -> Any:
-    """Return `json.loads(text, **options)`. Raises ValueError, also beyond `DEPTH_MAX` levels."""
+    """Return `json.loads(text, **options)`. Raises ValueError if the text is invalid, or nested
+    more than `DEPTH_MAX` levels deep."""
     import json
 
     try:

@@ -179,7 +179,8 @@ def _translate(callee: str, given: dict[str, Any], names: dict[str, str], level:
 
 
 def _with_old_keywords(function: Callable[..., Any], names: dict[str, str]) -> Callable[..., Any]:
-    """Return a function that also takes the old names of its parameters."""
+    """Return a wrapper of `function` that also accepts the old names of its keyword arguments, with
+    a warning."""
     from functools import wraps
 
     @wraps(function)

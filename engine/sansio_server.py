@@ -91,7 +91,8 @@ class Server:
     # Hooks for subclasses.
 
     def filter_events(self, events: list[Event]) -> list[Event]:
-        """Return the events that the core should handle."""
+        """Return the events that the core should handle. By default they are `events`, unchanged; a
+        subclass may handle some itself, or translate them."""
         return events
 
     def attach_payloads(self, sends: Iterable[Send]) -> Iterable[Send]:
@@ -100,4 +101,5 @@ class Server:
         return sends
 
     def apply_ready(self, ready: Ready) -> None:
-        """Apply committed entries, execute reads and answer clients."""
+        """Do nothing by default. A subclass overrides this method to apply the committed entries in
+        `ready`, execute its reads and answer clients."""

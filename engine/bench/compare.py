@@ -41,7 +41,7 @@ FREE_CORES_RATIO = 1.15
 """If other programs left one of two benchmarks this many times as many free cores as the other,
 that may explain the verdict, and the comparison is left undecided."""
 MACHINE_KEYS = ("cpu", "cores", "filesystem")
-"""Parts of a machine's description whose difference deserves a warning."""
+"""Keys of a machine's description. A comparison warns if its two reports differ in one of them."""
 
 
 class MetricPair(Record):
@@ -74,7 +74,8 @@ class Change(Record):
     """One of `better`, `worse`, `same` and `unknown`. It is `unknown` if the measurements cannot
     rule out a loss beyond the threshold."""
     loss_max: float | None = None
-    """Largest loss that the noise could hide."""
+    """Upper confidence bound of the loss: how much worse the metric may really be, given the noise.
+    None if it cannot be computed."""
     judged: bool = True
     """Whether this change counts for the overall verdict. It is False for a cross-check (a noisy,
     secondary metric) that shows no loss."""
@@ -160,7 +161,8 @@ class Comparison(Record):
 
 
 def compare_reports(before: Report, after: Report, threshold: float) -> Comparison:
-    """Compare two results that were measured one after the other."""
+    """Compare the reports of two separate runs of a benchmark, metric by metric. Raises UsageError
+    if they cannot be compared."""
     if before.kind != after.kind:
         raise UsageError(
             f"A is from `bench {before.kind}` and B from `bench {after.kind}`: give two results "
@@ -270,10 +272,11 @@ def _change(
 
 
 def _doubt_of_pass(pair: MetricPair, sign: int, threshold: float) -> str:
-    """Return a reason not to pass a metric whose trimmed mean looks fine, or "".
+    """Return a reason not to pass a metric although its trimmed mean is within the threshold, or
+    "".
 
-    The trimmed mean drops a round in which the server stalled. So the percentile over all requests,
-    which includes that round, must be within the threshold too.
+    The trimmed mean ignores a round in which the server stalled. So the percentile over the
+    requests of all rounds must be within the threshold too.
     """
     if pair.new.overall is not None:
         # Earlier releases saved only the rounds, whose highest percentile bounds that of all.

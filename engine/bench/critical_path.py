@@ -80,7 +80,8 @@ class ThreadSampler:
         return self._waiters.get(thread, True)
 
     def intervals(self, run: Measurement) -> list[Interval]:
-        """Return the intervals from the first sample of the command to its exit."""
+        """Return the intervals between the thread samples that were taken during `run`. The last
+        one ends at the command's exit."""
         end = run.started_at + run.wall
         samples = [sample for sample in self._samples if run.started_at <= sample.start < end]
         pairs = pairwise([*samples, Interval(end, end, ())])

@@ -114,7 +114,7 @@ def growth_verdict(xs: Sequence[float], metrics: Sequence[Metric], *, has_fixed_
 
 
 def _number(value: str) -> float:
-    """Return the number in a text such as 0.5 or 16M, or -1."""
+    """Parse a number such as 0.5 or 16M. Return -1 if the text is not a number."""
     if not (found := _NUMBER.fullmatch(value)):
         return -1.0
     return float(found[1]) * (1 << 10 * ("", "K", "M", "G", "T").index(found[2].upper()))

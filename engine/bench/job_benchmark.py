@@ -118,8 +118,9 @@ class JobBenchmark:
         return self._compare().verdict != "undecided"
 
     def _needs_turns(self) -> bool:
-        """Return whether the next round must also run each version alone: because there are too few
-        such runs, or because they hint at a loss that the duets have not settled."""
+        """Return whether the next round must also run each version alone on all cores. It must if
+        there are too few such runs so far, or if they hint at a loss and the comparison has no
+        verdict yet."""
         if self.rounds.turns < TURNS_BESIDE_DUETS:
             return True
         has_verdict = self._compare().verdict != "undecided"

@@ -42,7 +42,8 @@ def find_books(folder: str) -> list[Path]:
 
 
 def write_text(folder: Path, size: int, books: list[Path]) -> None:
-    """Write about `size` bytes into a new folder: copies of the books, or else generated prose."""
+    """Write about `size` bytes of text into a new folder: copies of `books`, or generated prose if
+    there are no books."""
     if size > (free := shutil.disk_usage(folder.parent).free):
         raise UsageError(
             f"A text of {format_bytes(size)} does not fit into {format_bytes(free)} of free space: "

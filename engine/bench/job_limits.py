@@ -86,7 +86,8 @@ def read_tasks(folder: Path) -> list[TaskTime]:
 
 
 def read_profile(folder: Path) -> list[FunctionTime]:
-    """Return the job's functions, the hottest first."""
+    """Merge the profiles that a job's workers wrote into `folder`. Return an entry for each
+    function, sorted by the time spent in the function itself, longest first."""
     found: defaultdict[tuple[str, str, int], list[list[float]]] = defaultdict(list)
     for path in folder.glob("*.profile"):
         for name, file, line, *figures in json.loads(path.read_text()):

@@ -65,7 +65,7 @@ class JobProgram(Program):
         return output._replace(tasks=read_tasks(folder), fallback=fallback)
 
     def time_stages(self, name: str) -> Run:
-        """Run the job once with a timer in each worker."""
+        """Run the job once with timers in its workers, which measure how long each stage takes."""
         sampler = TreeSampler(states=True)
         with run_folder(self._work) as folder:
             cost = measure_alone(self._launch(folder, "stages")._replace(watches=[sampler]))
@@ -83,7 +83,8 @@ class JobProgram(Program):
         return Launch([*_engine_command(), *own, *self._arguments], folder, environment)
 
     def _verb(self, folder: Path) -> list[str]:
-        """Return the first words of the command, with the flags that say where it writes."""
+        """Return the first arguments of `engine` for one run: the verb, and the flags that direct
+        its output into `folder`."""
         return ["mr", "run", f"--out={folder / 'out'}"]
 
     def _digest_output(self, folder: Path, summary: dict[str, Any]) -> RunOutput:
@@ -117,7 +118,8 @@ class CountProgram(JobProgram):
 
 
 def _read_summary(name: str, folder: Path, code: int) -> dict[str, Any]:
-    """Return the JSON object of a run. Raises the job's error if it has failed."""
+    """Return the JSON summary that a run of a job has printed to `folder`/stdout. Raises the job's
+    error if it has failed, and UsageError if its inputs were empty."""
     try:
         summary: dict[str, Any] = json.loads((folder / "stdout").read_bytes())
     except ValueError:

@@ -70,8 +70,8 @@ class Program(ABC):
     """A job or a command with fixed arguments, and its finished runs."""
 
     samples_threads = False
-    """When the states of the program's threads are sampled: True for the runs in which it runs
-    alone, False for the duets, in which it shares a core."""
+    """Selects the runs in which the states of the program's threads are sampled. If True, those in
+    which it runs alone; if False, the duets, in which it shares a core."""
 
     def __init__(self, name: str, label: str, paths: Sequence[str]) -> None:
         """Create a program without runs. `name` names its version, such as "A". `label` is appended
@@ -189,7 +189,8 @@ class RoundRunner:
         left: str,
         footprints: dict[str, Footprint] | None = None,
     ) -> Run:
-        """Run a program on all cores, and add its footprint to `footprints` if they are given."""
+        """Run and measure one program by itself, on all cores. If `footprints` is given, record
+        there which files and ports the program has used."""
         name = purpose + program.label
         self._progress(name + left)
         memory, threads = TreeSampler(proportional=True), ThreadSampler(in_duet=False)

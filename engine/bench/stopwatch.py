@@ -79,7 +79,7 @@ class Measurement(Record):
     """Peak RSS of the launcher process. Linux passes it on to the command, so `largest` is never
     smaller."""
     lingered: float = 0.0
-    """Time by which the last orphan has outlived the command."""
+    """Seconds for which processes that the command had started kept running after its exit."""
 
     @property
     def cpu(self) -> float:

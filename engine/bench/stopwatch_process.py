@@ -26,7 +26,8 @@ INTERRUPTS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
 
 def adopt_orphans() -> None:
-    """Adopt orphans of the command. This needs Linux and `ctypes`."""
+    """Become the parent of the command's descendants when their own parent ends. Without Linux and
+    `ctypes`, do nothing."""
     with suppress(ImportError, OSError, AttributeError):
         import ctypes
 

@@ -84,7 +84,8 @@ class StoreRounds:
             ordered.reverse()
 
     def search(self, search: RateSearch) -> None:
-        """Measure one case after the other, at the rates that the search chooses."""
+        """Find the highest acceptable request rate of each case in turn, by measuring the case at
+        the rates that `search` chooses."""
         for case in self.cases:
             while (rate := search.next_rate(trials_of(self.results(), case))) is not None:
                 trial = case._replace(rate=rate)

@@ -23,7 +23,8 @@ from engine.wire.handshake import Hello, KeepAlive, Welcome
 from engine.wire.token_auth import NONCE_BYTES
 
 GREETING = (b"\xff" + bytes(8) + b"\x7f\x03\x01NULL").ljust(64, b"\0")
-"""Start of a connection of ZMTP 3.1 without security: https://rfc.zeromq.org/spec/37."""
+"""The first bytes that each side sends in ZeroMQ's protocol, ZMTP 3.1, without security:
+https://rfc.zeromq.org/spec/37."""
 READY, PING, PONG = b"\x05READY", b"\x04PING", b"\x04PONG"
 AS_DEALER = b"\x0bSocket-Type\0\0\0\x06DEALER"
 COMMAND = 4

@@ -119,7 +119,8 @@ class StoreTarget(Target):
     # --- the direct way ---------------------------------------------------------------------------
 
     def _use_leader(self, shard: int, address: str) -> None:
-        """Send the requests of a shard to this replica, if it can be connected."""
+        """Record `address` as the leader of a shard. If direct connections are wanted and can be
+        opened, send the shard's requests over them from now on."""
         self._leaders[shard] = address
         if not self._connection_count:
             return

@@ -26,7 +26,8 @@ is the p99."""
 
 
 def plots(results: Turns) -> list[Plot]:
-    """Return the plots for which there are enough operations."""
+    """Return the plots of latency and throughput for a store's benchmark, without those that have
+    too few operations to show a curve."""
     # Cases without writes come last, so that the others keep their colours in the plot of writes.
     results = dict(sorted(results.items(), key=lambda item: item[0].load.mix.reads == 1))
     every = [

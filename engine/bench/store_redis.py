@@ -168,7 +168,8 @@ class RedisTarget(Target):
         return connection
 
     def _call(self, connection: socket.socket, commands: Sequence[Sequence[bytes]]) -> None:
-        """Run commands whose replies have one line."""
+        """Send Redis commands and wait for their replies, each of which must be a status or an
+        integer. Raises an error if the server refuses a command."""
         connection.sendall(b"".join(encode_command(*words) for words in commands))
         with connection.makefile("rb") as replies:
             for words in commands:

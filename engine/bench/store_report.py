@@ -146,7 +146,8 @@ def _p99(turns: list[Turn]) -> str:
 
 
 def remarks(results: Turns) -> Iterator[str]:
-    """Yield sentences about the longest stall, and about percentiles that are left out."""
+    """Yield the report's sentences about the longest time without an answer, and about percentiles
+    that are left out because there were too few operations."""
     stalls = []
     for case, turns in results.items():
         # The wait for an answer of a server that is always slow is no stall.

@@ -96,7 +96,8 @@ class RateSearch(Record):
         return SearchResult(passed, failed, limit, stall_ms)
 
     def _bounds(self, trials: Trials) -> tuple[int | None, int | None]:
-        """Return the highest rate that passes, and the lowest one that fails."""
+        """Return the highest measured request rate that has passed, and the lowest that has failed.
+        Either is None if there is no such rate."""
         rates = trials.keys() - {0}
         passed = {rate for rate in rates if self.passes(rate, trials[rate])}
         return max(passed, default=None), min(rates - passed, default=None)

@@ -29,7 +29,8 @@ class Target(Closeable, ABC):
 
     @abstractmethod
     def connected(self, connections: int, value: bytes) -> AbstractContextManager[None]:
-        """Return a context manager that opens this many connections, whose writes store `value`."""
+        """Return a context manager that keeps `connections` connections to the server open for one
+        measurement. Writes in that measurement store `value`."""
 
     @abstractmethod
     def exchange(

@@ -25,8 +25,8 @@ TIMELINE_SLOTS = 500
 BUSY_SHARE = 0.85
 """If the load generator uses at least this share of a core, it counts as the bottleneck."""
 LATE_MS = 0.25
-"""Mean delay in sending scheduled requests, in ms, above which the load generator may count as
-late. The timers of an idle machine are more precise than this."""
+"""Mean delay in sending scheduled requests, in ms, above which the load generator may count as the
+bottleneck. The timers of an idle machine cause smaller delays."""
 
 
 class Mix(Record):
@@ -79,7 +79,8 @@ class Turn(Record):
     """Lateness of the load generator: for how long each operation was due, with a client free to
     send it, before it was sent."""
     generator_cores: float
-    """CPU use of the load generator's busier thread: its own, or that of ZeroMQ."""
+    """Share of a core that the load generator's own thread or ZeroMQ's thread has used, whichever
+    is more."""
     late_ms: float
     """Mean lateness of the load generator in sending an operation: the mean of `delays`, in ms."""
     unsent: int

@@ -25,7 +25,7 @@ class UnsafeArchive(Exception):
 
 
 def is_archive(name: str) -> bool:
-    """Return whether the name is that of an archive."""
+    """Return whether a file name ends with the suffix of a tar or zip archive."""
     return name.lower().endswith(SUFFIXES)
 
 

@@ -136,7 +136,8 @@ def write_file(path: str, data: bytes) -> None:
 
 
 def invalid_files(folder: str, manifest: dict[str, Any]) -> list[str]:
-    """Return the files of a manifest that are missing or damaged; [""] if it lists none."""
+    """Return the names of the manifest's files that are missing from `folder` or damaged. Return
+    [""] if the manifest has no valid list of files."""
     files = manifest.get("files")
     if not isinstance(files, list) or len(manifest_files(manifest)) != len(files) or not files:
         return [""]

@@ -36,7 +36,7 @@ class Missing(SourceUnavailable):
 
 
 def without_credentials(url: str) -> str:
-    """Return the URL without user name and password, fit to be shown and stored."""
+    """Return the URL without user name and password, so that it is safe to show and to store."""
     from urllib.parse import urlsplit, urlunsplit
 
     parts = urlsplit(url)
@@ -44,7 +44,8 @@ def without_credentials(url: str) -> str:
 
 
 def get(url: str, *, limit: int) -> bytes:
-    """Return the whole body of `url`, at most `limit` bytes. Raises SourceUnavailable."""
+    """Download `url` and return its body. Raises SourceUnavailable if that fails, or if the body
+    has more than `limit` bytes."""
     import http.client
     import urllib.error
     import urllib.request

@@ -98,7 +98,8 @@ def fetch(
 def _existing_report(
     to: str, mirror: str | None, source: str | None, catalogue: Catalogue
 ) -> Report | None:
-    """Return a report if the folder is complete already and comes from the requested source."""
+    """Return a report on the folder `to` if it already has a complete set of texts from the
+    requested source. Return None if the texts must be fetched."""
     manifest = dataset_dir.read_manifest(to)
     if manifest is None or dataset_dir.invalid_files(to, manifest):
         return None if mirror or source else _find_known_edition(to, catalogue)
@@ -116,7 +117,9 @@ def _existing_report(
 
 
 def _find_known_edition(to: str, catalogue: Catalogue) -> Report | None:
-    """Return a report if a folder without a manifest holds a known edition, installed by hand."""
+    """Return a report on the folder `to` if its files match the digests of an edition in the
+    catalogue, and otherwise None. This recognizes texts that were copied there without a manifest.
+    """
     for edition in catalogue.exact_editions():
         texts = catalogue.of_set(edition.set)
         digests = {name: text.digests[edition.name] for name, text in texts.items()}
@@ -201,7 +204,8 @@ def _install(
 
 
 def _with_titles(files: list[dict[str, Any]], catalogue: Catalogue) -> list[dict[str, Any]]:
-    """Return the entries with title, author and licence from the catalogue."""
+    """Return a manifest's entries `files`, with title, author and licence added for each text that
+    the catalogue knows."""
     known = {
         text.name: {"title": text.title, "author": text.author, "licence": text.licence}
         for text in catalogue.texts

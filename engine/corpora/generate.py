@@ -5,8 +5,8 @@ not depend on reading the text again: they can verify a word counter. `engine.co
 has the statistics, `ext/inputs/text_generator.pyx` the loop.
 
 The same arguments give the same bytes, on any platform and with any buffer size. A text has exactly
-the requested length; files end with a line break, after a whole word and, where another word does
-not fit, a line of dashes.
+the requested length. No file ends within a word: the space in which no further word fits is filled
+with a line of dashes, and the last byte is a line break.
 """
 
 from __future__ import annotations
@@ -60,8 +60,8 @@ class Generated(NamedTuple):
 
 
 def parse_size(text: str) -> int:
-    """Return the bytes of "64M", "1G", "4096": suffixes K, M, G, T are powers of 1024. Raises
-    UsageError."""
+    """Parse a size such as "4096", "64M" or "1G" into bytes. The suffixes K, M, G and T are powers
+    of 1024. Raises UsageError."""
     number, suffix = text.strip(), ""
     if number[-1:].isalpha():
         number, suffix = number[:-1], number[-1:].upper()
@@ -107,7 +107,8 @@ def text_arguments(
     shift: str | None,
     beta: str | None,
 ) -> dict[str, Any]:
-    """Return all arguments that the text depends on, with defaults filled in."""
+    """Check the arguments of `generate` that determine the text, and return them as a dict with
+    defaults filled in. Raises UsageError."""
     _check_name("preset", preset, text_model.PRESETS)
     _check_name("script", script, text_model.SCRIPTS)
     chosen = text_model.PRESETS[preset]
@@ -212,7 +213,7 @@ def _check_space(staging: str, size: int) -> None:
 
 
 def _has_capitals(arguments: dict[str, Any]) -> bool:
-    """Return whether sentences begin with a capital."""
+    """Return whether the text that `arguments` describe begins its sentences with capitals."""
     preset = text_model.PRESETS[arguments["preset"]]
     return preset.capitals and text_model.SCRIPTS[arguments["script"]].capitals
 

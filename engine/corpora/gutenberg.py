@@ -44,7 +44,8 @@ def plausibility_error(text: Text, data: bytes) -> str:
 
 
 def ebook_error(text: Text, data: bytes) -> str:
-    """Return why `data` cannot be Project Gutenberg's file of this book, or ""."""
+    """Check whether `data` could be Project Gutenberg's file of the book `text`. Return the reason
+    why it cannot be, or "" if it is plausible."""
     if error := plausibility_error(text, data):
         return error
     if b"[ebook #%d]" % text.ebook not in data[:8192].lower():
@@ -55,10 +56,12 @@ def ebook_error(text: Text, data: bytes) -> str:
 def read_books(
     texts: Iterable[Text], read: Callable[[str], bytes | None], paths: Sequence[str]
 ) -> dict[str, bytes]:
-    """Return the checked books by file name, each from the first of `paths` that has it.
+    """Read and check each book of `texts`, and return their contents by file name.
 
-    `paths` contain `{ebook}`, and `read` returns None for a missing file. The result is empty if
-    the first book is missing. Raises BadEbook at once for any other flaw, which saves requests.
+    `paths` are the places to try for a book, with `{ebook}` standing for its number. `read` returns
+    the content at a path, or None if there is no such file. The result is empty if the first book
+    is missing. Raises BadEbook as soon as a later book is missing or any book fails its check,
+    which saves requests.
     """
     books: dict[str, bytes] = {}
     for text in texts:

@@ -12,7 +12,8 @@ ALGORITHMS = ("sha512", "sha384", "sha256", "sha1")
 
 
 def strongest_hashes(integrity: str) -> tuple[str, frozenset[str]]:
-    """Return the strongest known algorithm and its hashes in base64; "" if none is known."""
+    """Return the strongest known algorithm that an integrity value uses, and the value's base64
+    hashes for that algorithm. The algorithm is "" if the value uses no known one."""
     found: dict[str, set[str]] = {}
     for item in integrity.split():
         algorithm, _, value = item.partition("?")[0].partition("-")

@@ -65,7 +65,8 @@ def _environment() -> Settings:
 
 
 def _project_file() -> str:
-    """Return the `.npmrc` of the nearest folder that is a package, else of the current one."""
+    """Return the path of the project's `.npmrc`. It lies in the nearest folder, from the current
+    one upwards, that has `package.json` or `node_modules`, or else in the current folder."""
     folder = os.curdir
     while not any(os.path.exists(f"{folder}/{name}") for name in ("package.json", "node_modules")):
         parent = os.path.join(folder, os.pardir)

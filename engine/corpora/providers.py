@@ -1,9 +1,9 @@
 """Sources of texts: mirrors, Project Gutenberg and npm, and the verification of what they deliver.
 
 A `TextSet` is a whole set of texts in memory (3 to 12 MB), already verified: by the catalogue's
-digests if it has them, else by the checks of `gutenberg`. A text in another encoding is installed
-as UTF-8 (a word counter would take the bytes of Latin-1's é for a gap between two words); both
-digests are kept.
+digests if it has them, else by the checks of `gutenberg`. Texts are converted to UTF-8 if
+necessary, since a word counter would take Latin-1's é for a gap between two words. The digests of
+both the original and the converted text are kept.
 """
 
 from __future__ import annotations
@@ -66,7 +66,8 @@ def verified_file(name: str, data: bytes, expected: Digest) -> TextFile | None:
 
 
 def display_mirror(mirror: str) -> str:
-    """Return the URL or path of a mirror, fit to be shown and stored."""
+    """Return a mirror's location for messages and manifests: its URL without user name and
+    password, or its absolute path."""
     return download.without_credentials(mirror) if "://" in mirror else os.path.abspath(mirror)
 
 
@@ -140,7 +141,12 @@ def _read_site(base: str, catalogue: Catalogue) -> dict[str, bytes]:
 
 
 def _read_site_ebooks(base: str, catalogue: Catalogue, pause: float) -> dict[str, bytes]:
-    """Return the books of a site with Project Gutenberg's layout."""
+    """Download the catalogue's books from the site at `base`, at the paths that Project Gutenberg
+    uses. Return them by file name; the result is empty if the site lacks the first book.
+
+    If the site is Project Gutenberg's own website, obey its robots.txt and wait `pause` seconds
+    between requests.
+    """
     get: Callable[..., bytes] = download.get
     if _host(base) in {_host(url) for url in catalogue.editions["gutenberg"].urls}:
         get = download.PoliteClient(_site(base), pause).get  # the website is no mirror
@@ -150,8 +156,8 @@ def _read_site_ebooks(base: str, catalogue: Catalogue, pause: float) -> dict[str
 
 
 def _read_folder(folder: str, wanted: set[str]) -> dict[str, bytes]:
-    """Return the texts in the folder itself or, if it has none, in the first subfolder that has
-    some."""
+    """Read the files with the `wanted` names from a folder, and return their contents by name. If
+    the folder has none of them, read them from the first subfolder that has some."""
     folders = [folder, *sorted(entry.path for entry in os.scandir(folder) if entry.is_dir())]
     for candidate in folders:
         if candidate != folder and not os.access(candidate, os.R_OK):
@@ -175,10 +181,9 @@ def _read_text(path: str) -> bytes:
 def _verify_mirror(
     display_name: str, found: dict[str, bytes], catalogue: Catalogue, any_edition: bool
 ) -> TextSet:
-    """Return the texts if they are complete and of a known edition, or of any with `any_edition`.
-
-    Raises RefusedError.
-    """
+    """Check that the files `found` in a mirror are a complete set of texts with the digests of a
+    known edition, and return the set. With `any_edition`, plausible texts with other digests pass
+    too. Raises RefusedError."""
     problem = (
         "holds no text of the catalogue (`engine data fetch --list` names them), and not all of "
         "its books as cache/epub/N/pgN.txt"
@@ -224,7 +229,8 @@ def _match_edition(
 def _accept_unknown_edition(
     display_name: str, texts: dict[str, Text], found: dict[str, bytes]
 ) -> tuple[TextFile, ...]:
-    """Return texts of an unknown edition if all are plausible. Raises RefusedError."""
+    """Return the `found` texts as files to install, although their digests are unknown. Raises
+    RefusedError unless each of them looks like the book that it is named after."""
     for name, text in texts.items():
         error = plausibility_error(text, found[name])
         if error:

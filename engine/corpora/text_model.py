@@ -1,8 +1,8 @@
 """Statistical model of generated prose: alphabets, word lengths, frequencies, growth, punctuation.
 
-It is turned into integer tables for `engine.kernels.text_generator`, so that a text depends only on
-its arguments: neither on the platform's `pow` (Python's `decimal` computes the powers) nor on a
-random module.
+The model is turned into integer tables for `engine.kernels.text_generator`, so that a text depends
+only on its arguments: neither on the platform's `pow` (Python's `decimal` computes the powers) nor
+on a random module.
 
 *Frequencies* follow Zipf–Mandelbrot: the word of rank r (from 1) is drawn with weight 1 / (r +
 shift) ** exponent. The first 256 ranks have a slot of their own in an alias table (Walker 1977,
@@ -11,10 +11,10 @@ each weight is accurate to about exponent * 1.1 %, and the table fits in the cac
 of words.
 
 *Growth* follows Heaps' law: D(n) = K * n ** beta different words among the first n. Sampling from a
-finite vocabulary obeys it only in the middle, so it is built in: words are introduced in the order
-of their ranks, on a schedule by position in the text, and a draw of a word that is not introduced
-yet is repeated. The counts are therefore Zipf–Mandelbrot among the words introduced so far, and D
-is exact.
+finite vocabulary would obey that law only for medium n, so the generator enforces it. Words are
+introduced in the order of their ranks, on a schedule by position in the text, and a draw of a word
+that is not introduced yet is repeated. The counts therefore follow Zipf–Mandelbrot among the words
+introduced so far, and the number of different words is exact.
 """
 
 from __future__ import annotations

@@ -125,5 +125,6 @@ def _without(addresses: Sequence[str], own: str) -> tuple[str, ...]:
 
 
 def _is_founder(folder: str, founders: dict[int, str]) -> bool:
-    """Return whether the member of a folder is one of the founding members."""
+    """Return whether the data directory `folder` belongs to one of the group's initial replicas,
+    and not to a replacement for one that lost its disk."""
     return read_member_id(folder) in founders

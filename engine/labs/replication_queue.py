@@ -86,6 +86,7 @@ class ReplicationQueue(Generic[Operation]):
         return [(operation, self._reply_links.pop(operation.client)) for operation in acknowledged]
 
     def check(self) -> None:
-        """Assert the invariants that the class's docstring lists."""
+        """Assert that no more operations count as sent than are waiting, and that exactly the
+        waiting clients have a link for their answer."""
         assert 0 <= self._sent_count <= len(self._waiting), (self._sent_count, len(self._waiting))
         assert self._reply_links.keys() == {operation.client for operation in self._waiting}

@@ -75,7 +75,8 @@ class JobProcess:
             return None
 
     def result(self) -> dict[str, Any]:
-        """Return the JSON object of the ended job; its `error` is None if it has succeeded."""
+        """Return the JSON summary that the job printed when it ended, or only an `error` if it
+        printed none. `error` is None if the job has succeeded."""
         try:
             return dict(json.loads(self._result.read_bytes()))
         except (OSError, ValueError):
@@ -110,7 +111,8 @@ class Rounds:
         self._is_loss_pending = False
 
     def prepare(self) -> None:
-        """Generate the text, and count its words without faults. Raises EngineError."""
+        """Generate the input text, and count its words once without faults, as the reference for
+        later outputs. Raises EngineError."""
         generate(str(self._folder / "text"), self._text_bytes)
         job = JobProcess("wordcount", self._folder / "undisturbed", (), self._environment)
         job.process.wait()
@@ -122,7 +124,8 @@ class Rounds:
     # --- rounds ----------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """Finish a round whose job has ended, and start the next one."""
+        """If the running word count has ended, record its result. Start the next word count when it
+        is due."""
         with self._lock:
             if self._job is not None and self._job.process.poll() is not None:
                 job, self._job = self._job, None

@@ -60,7 +60,8 @@ class WriteLedger:
             return next((k for k in reversed(self._acknowledged) if k not in self._lost), None)
 
     def check(self, read: Callable[[], Mapping[str, str]], now: float) -> None:
-        """Compare the writes that are acknowledged by now with the result of `read`."""
+        """Call `read` to get all keys from the store, and record as lost each previously
+        acknowledged write whose value it does not return."""
         with self._lock:
             expected = dict(self._acknowledged)
         found = read()
@@ -105,7 +106,8 @@ class WriteLedger:
 
 
 def write_until(stopped: Event, cluster: str, ledger: WriteLedger) -> None:
-    """Write new keys with random values, one after another."""
+    """Write new keys with random values to the store until `stopped` is set, and record the
+    outcomes in `ledger`."""
     with Store(cluster, timeout=TIMEOUT_SECONDS) as store:
         for number in count(1):
             key, value = f"{PREFIX}{number:06d}", os.urandom(4).hex()

@@ -74,8 +74,8 @@ def die_with_parent(parent: int) -> None:
 
 
 def run_target(target: Target, node: int, address: str, arguments: tuple[Any, ...]) -> None:
-    """Call the entry function; an operational error ends the process with its message and exit
-    code."""
+    """Call a worker's entry function `target`. If it raises an EngineError, print the message and
+    exit with that error's code; for any other exception, print the traceback and exit with 1."""
     try:
         target(node, address, arguments)
     except EngineError as error:

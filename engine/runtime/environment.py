@@ -28,7 +28,8 @@ IDLE_TIMEOUT: Nanos = 60 * SECOND
 CHECK_INTERVAL: Nanos = SECOND
 """Interval between checks for idle peers and of the listeners' sockets."""
 DEFERRED_WAIT_MS = 2
-"""Longest wait for other input while sources are deferred by `defer_wakeup`."""
+"""Longest time that `wait` blocks after `defer_wakeup`, and so the longest delay of the input that
+it ignores meanwhile."""
 
 _first = itemgetter(0)
 
@@ -41,7 +42,7 @@ def _has_input(sources: tuple[FrameSocket | int, ...], ready: list[FrameSocket |
 
 
 class Pollable(Protocol):
-    """A source of input to wait for."""
+    """A socket or a file descriptor on which the event loop can wait for input."""
 
     def pollables(self) -> tuple[FrameSocket | int, ...]: ...
 
@@ -110,7 +111,12 @@ class SocketEnvironment:
     now = staticmethod(monotonic_ns)
 
     def poll(self, frames: int, size: int) -> list[Event]:
-        """Return events of clients, listener by listener, then those of peers."""
+        """Return the pending events without blocking: first those of a subclass's threads, then
+        those of clients, then those of peers.
+
+        Each listener reads up to `frames` frames and about `size` bytes, and each peer's connection
+        up to `frames` frames.
+        """
         events, self._events = self._events, []
         ready, self._ready = self._ready, None
         if ready is None:
@@ -130,7 +136,8 @@ class SocketEnvironment:
         return events
 
     def needs_poll(self, dialer: ReconnectingDialer) -> bool:
-        """Return whether a watched dialer has input in this `poll`, or a timer that is due."""
+        """Return whether `dialer.poll` must be called: the latest `poll` of this environment found
+        input for the dialer, or the dialer's timer is due."""
         sources = dialer.pollables()
         for source in self._polled:
             if source in sources:
@@ -138,7 +145,8 @@ class SocketEnvironment:
         return dialer.wake_at is not None and dialer.wake_at <= monotonic_ns()
 
     def _poll_threads(self, ready: list[FrameSocket | int], events: list[Event]) -> None:
-        """Add the events of the sources that a subclass watches."""
+        """Do nothing. A subclass with threads overrides this method to append their results to
+        `events`."""
 
     def send(self, sends: Iterable[Send]) -> None:
         """Send messages. They are lost unless the peer is connected and its queue has space."""
@@ -170,7 +178,8 @@ class SocketEnvironment:
         """Do nothing: crash points are for tests, which replace this method."""
 
     def wait(self, deadline: Nanos | None) -> None:
-        """Block until input arrives or `deadline` passes, at most `wait_max`."""
+        """Block until input arrives or `deadline` passes, but no longer than `wait_max`
+        nanoseconds."""
         now = monotonic_ns()
         until = now + self.wait_max
         if deadline is not None and deadline < until:

@@ -134,7 +134,8 @@ class Interpreter:
             os.kill(self.pid, signal.SIGKILL)
 
     def join(self) -> None:
-        """Wait for the end of the process and set `exitcode`; None if other code has reaped it."""
+        """Wait for the process to end, and set `exitcode`. That is None if other code has already
+        reaped the process."""
         try:
             self.exitcode = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
         except ChildProcessError:

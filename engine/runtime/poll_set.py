@@ -76,7 +76,8 @@ class _Watcher:
         self.watch()
 
     def watch(self) -> None:
-        """Let the thread wait for the current descriptors."""
+        """Wake the thread, so that it waits for the next event of the descriptors that are
+        registered now."""
         with suppress(BlockingIOError):  # it has enough requests
             self.socket.send(b"!")
 

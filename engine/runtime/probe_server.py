@@ -34,7 +34,7 @@ PHRASES = {
 
 
 def respond(request: bytes, health: Health) -> bytes:
-    """Return the HTTP response to the head of a request."""
+    """Return the complete HTTP response to a probe's request, based on `health`."""
     words = request.partition(b"\n")[0].split()
     checks = {b"/health": health.liveness, b"/ready": health.readiness}
     if len(words) != 3 or not words[2].startswith(b"HTTP/1.") or len(request) > REQUEST_BYTES_MAX:

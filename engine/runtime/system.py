@@ -57,7 +57,8 @@ def new_poller() -> epoll | PollSet:
 
 
 def keepalive_options(idle: int, interval: int, count: int) -> list[tuple[int, int]]:
-    """Return the TCP options, with their values, for this timing of keepalive probes."""
+    """Return (TCP socket option, value) pairs that set the timing of keepalive probes. Options that
+    this system lacks are left out."""
     import socket
 
     names = "TCP_KEEPIDLE" if IS_LINUX else "TCP_KEEPALIVE", "TCP_KEEPINTVL", "TCP_KEEPCNT"
@@ -320,7 +321,8 @@ def allowed_cores() -> set[int]:
 
 
 def usable_cores(root: str = "") -> int:
-    """Return the number of cores in this process's affinity mask and CPU quotas, at least 1."""
+    """Return how many cores this process can use, given its affinity mask and the CPU quotas of its
+    cgroups. The result is at least 1."""
     cores = len(allowed_cores())
     for folder in _cgroups(root, "cpu"):
         quota, _, period = _text(f"{folder}/cpu.max").partition(" ")
@@ -384,8 +386,8 @@ def raise_descriptor_limit() -> int:
 
 
 def limit_memory(kind: int, limits: tuple[int, int]) -> None:
-    """Set RLIMIT_AS or RLIMIT_DATA on Linux. macOS refuses a limit below the hundreds of gigabytes
-    of addresses that each of its processes has reserved."""
+    """Set the rlimit `kind`, RLIMIT_AS or RLIMIT_DATA, on Linux. On macOS do nothing: every process
+    there has reserved hundreds of gigabytes of addresses, and a lower limit is refused."""
     if IS_LINUX:
         import resource
 
@@ -677,7 +679,8 @@ def _fields(text: str) -> dict[str, int]:
 
 
 def _number(text: str) -> int:
-    """Parse a limit; "max", -1 and a missing file mean that there is none."""
+    """Parse a limit from a cgroup's file. Return `UNLIMITED` for "max", -1, or the empty text of a
+    missing file."""
     return int(text) if text.isdigit() else UNLIMITED
 
 

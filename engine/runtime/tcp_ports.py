@@ -69,10 +69,11 @@ def bind_socket(
 
 @contextmanager
 def reserve_port(host: str, port: int, users: str) -> Iterator[int]:
-    """Reserve a port, any free one if 0, for processes that listen there with `reuse_port`.
+    """Reserve a port for processes that will listen on it with `reuse_port`, and yield its number.
+    If `port` is 0, any free port is chosen.
 
-    On Linux a socket holds the port during the block, so a restarted process finds it free. Raises
-    RefusedError.
+    On Linux a socket holds the port during the block, so that no other program takes it while a
+    process restarts. Raises RefusedError.
     """
     with bind_socket((host, port), users) as probe:
         port = probe.getsockname()[1]

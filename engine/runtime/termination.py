@@ -22,7 +22,8 @@ class Terminated(KeyboardInterrupt):
 
 
 def is_main_thread() -> bool:
-    """Return whether this is the main thread; without `threading`, a program has no other."""
+    """Return whether the caller runs in the main thread. If `threading` has not been imported, that
+    is assumed."""
     threading = sys.modules.get("threading")
     return threading is None or threading.current_thread() is threading.main_thread()
 

@@ -48,7 +48,8 @@ def sync_directory(path: str) -> None:
 
 
 def make_directories(path: str, mode: int = 0o777) -> None:
-    """Create a directory like `os.makedirs`, with names that survive power loss. Raises OSError."""
+    """Create a directory and its missing parents, and sync them so that they survive power loss.
+    Raises OSError."""
     missing, parent = [], os.path.realpath(path)
     while not os.path.lexists(parent):
         missing.append(parent)

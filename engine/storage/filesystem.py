@@ -1,8 +1,8 @@
 """File system interface of the write-ahead log and the snapshots, and its real implementation.
 
-One flat directory of files that are read and written at offsets. Written data is visible to every
-later read at once, and survives power loss after `File.sync`; created, renamed and removed names
-are durable only after `Directory.sync`. The simulator has its own implementation
+The interface offers one flat directory of files that are read and written at offsets. Written data
+is visible to every later read at once, and survives power loss after `File.sync`; created, renamed
+and removed names are durable only after `Directory.sync`. The simulator has its own implementation
 (`engine.testing.simulator`).
 """
 

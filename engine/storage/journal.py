@@ -195,7 +195,8 @@ def _later_records(data: bytes, invalid: int, salt: int) -> Iterator[tuple[int, 
 
 
 def _verify(data: bytes, start: int, salt: int) -> tuple[int, int, int] | None:
-    """Return (sequence, durable, end) of the record at this offset, if it verifies."""
+    """Check the record at the offset `start`. Return its sequence number, its field `durable` and
+    the offset of its end, or None if it is invalid."""
     if start + RECORD.size >= len(data):
         return None
     length, sequence, durable, crc = RECORD.unpack_from(data, start)

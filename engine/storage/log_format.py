@@ -15,19 +15,19 @@ Grammar, version 1, little-endian. A segment is a file `log-` and its number (16
             | 4 LOST   the log is known to have reached `index` of `term`, and to be damaged
 
 A *position* is a segment's number times 2^32 plus an offset in it. Numbers are never reused, so
-positions only grow, and locate a byte without any table. `crc` of a record is the CRC32C, begun
-with the CRC32C of the salt's 8 bytes, of its position and of its head from `previous` on: a record
-verifies by itself, but only at its own position, and only until its segment is recycled. `previous`
-is the `crc` of the record before it, across segments, so records form one chain. `watermark` is a
-position: all bytes before it were durable when the record was written.
+positions only grow, and locate a byte without any table. A record's `crc` is the CRC32C of its
+position and of its head from `previous` on, with the CRC32C of the salt's 8 bytes as the initial
+value. So a record verifies by itself, but only at its own position, and only until its segment is
+recycled. `previous` is the `crc` of the record before it, across segments, so records form one
+chain. `watermark` is a position: all bytes before it were durable when the record was written.
 
 `continues` is the position where the log before this segment ends, and `chain` the `crc` of the
 record before it. A record is *live* if it lies below the `continues` of every later segment; other
 records were dropped as torn or damaged, or were written again. Dead records are never read.
 
-Every batch of records ends with the hard state of each group that it or the batch before wrote,
-and every segment begins with base, hard state and losses of all groups. So wherever damage can be
-proven by a later watermark, a later copy has the ends of the logs and the votes.
+Every batch of records ends with the hard state of each group that it or the batch before wrote to,
+and every segment begins with the BASE, STATE and LOST records of all groups. So wherever a later
+watermark proves damage, there is also a later copy of each group's vote and of the end of its log.
 
 Worked example: an entry of kind COMMAND, body `hi`, with index 5 and term 3 in group 1, the first
 record of segment 1, whose salt is 0, written when nothing was durable::

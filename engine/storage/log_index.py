@@ -131,7 +131,9 @@ class GroupIndex:
             self.cached[-len(entries) :] = entries
 
     def apply_snapshot(self, base: SnapshotMarker) -> None:
-        """Apply a snapshot marker: a snapshot covers all entries up to `base.last`."""
+        """Record that a snapshot covers all entries up to `base.last`, and drop them from the
+        index. Later entries are dropped too if the log does not match the snapshot at that entry.
+        """
         if base.last < self.base.last:
             return
         self.base = base
@@ -227,7 +229,8 @@ class GroupIndex:
         return self.first + bisect_left(self.positions, position)
 
     def bytes_from(self, position: int) -> int:
-        """Return the size of the records of the entries at or after a position."""
+        """Return how many bytes of the log this group's entries take from the log position
+        `position` on."""
         return sum(map(record_bytes, self.sizes[bisect_left(self.positions, position) :]))
 
     def write_again(self, batch: RecordBatch, first: int, entries: tuple[Entry, ...]) -> None:

@@ -98,7 +98,8 @@ def write_opening_records(
     batch = RecordBatch(0, segment.seed, segment.start, segment.header.chain, continues)
 
     def next_batch(size: int, watermark: int = continues) -> RecordBatch:
-        """Write the current batch, and return the one after it."""
+        """Write the current batch of records to the file, and return an empty batch that follows
+        it."""
         if data := batch.data:
             file.write(offset_of(batch.position) - len(data), [data])
         return RecordBatch(size, segment.seed, batch.position, batch.previous, watermark)

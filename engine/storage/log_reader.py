@@ -40,7 +40,8 @@ def read_entries(segments: Segments, group: GroupIndex, first: int, last: int) -
 
 
 def _read_some(segments: Segments, group: GroupIndex, first: int, last: int) -> list[Entry]:
-    """Read at least one entry: as many as lie close together in one segment."""
+    """Read entries from `first` on, up to `last` at most, with a single read of one segment. That
+    covers up to `READ_BYTES`, but always at least one entry."""
     at = stop = first - group.first
     begin = end = group.positions[at]
     while stop <= last - group.first:

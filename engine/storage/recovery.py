@@ -97,8 +97,8 @@ class Recovery:
         """The most recently replayed chunks of records, which may not be durable. Each is paired
         with the position at which it begins."""
         self._unconfirmed: set[int] = set()
-        """Groups whose entries after the snapshot marker no later hard-state record has confirmed
-        yet."""
+        """Groups for which a snapshot marker has closed a gap in the log, and no hard-state record
+        has followed yet to confirm the entries after that marker."""
         self._begin = (0, 0)
         self.segments = segments
         live = live_segments(segments)
@@ -158,7 +158,8 @@ class Recovery:
                 return
 
     def _replay_part(self, live: LiveSegment) -> bool:
-        """Replay the next records of a segment; return False if there is no valid one."""
+        """Read the next chunk of valid records from a segment, and apply them to the groups'
+        indexes. Return False if no valid record follows."""
         origin, offset = self.end, offset_of(self.end)
         data = live.read_records(offset)
         columns = scan(data, 0, live.header, self.chain, offset)

@@ -167,7 +167,8 @@ def erase_headers(file: File) -> None:
 
 
 def create_filled_file(directory: Directory, name: str, size: int) -> File:
-    """Create a file full of zeros. Raises OSError, and then there is no file."""
+    """Create a file of `size` zero bytes, and return it open. Raises OSError, after removing the
+    file if it could not be filled."""
     file = directory.create(name)
     try:
         write_zeros(file, 0, size)
@@ -319,8 +320,8 @@ class SegmentPool:
             self.create_ready(max(size_min, needed))
 
     def take(self, size: int) -> tuple[str, File, int] | None:
-        """Remove the first spare that holds `size` bytes of records, and return its name, its open
-        file and its size; None if there is none. Raises OSError."""
+        """Take the first spare file that has room for `size` bytes of records out of the pool.
+        Return (name, open file, file size), or None if there is no such spare. Raises OSError."""
         for index, (name, total) in enumerate(self.ready):
             if record_capacity(total) >= size:
                 if total >= self.size and self._may_take(2 * self.size):
@@ -332,7 +333,8 @@ class SegmentPool:
         return None
 
     def _may_take(self, size: int) -> bool:
-        """Return whether a spare of this size leaves enough of the disk to other files."""
+        """Return whether the disk has enough free space for the pool to use `size` bytes for spare
+        files."""
         needed = FREE_SPACE_SHARE * self.disk_sharers * size
         return size <= SPARE_MIN or needed <= self.directory.free_bytes()
 

@@ -9,17 +9,18 @@ index and its term (16 each), with a `-` between::
     trailer  = zero:u32  zero:u32  length:u64  digest:32
 
 The header's `size` is that of `config`, and its `crc` the CRC32C of the header before it and of the
-config. A chunk's is of its body, begun with the crc before it (the header's, for the first), so
-that chunks verify one by one, and only in their order. `length` is that of the whole file, and
-`digest` the BLAKE2b-256 (RFC 7693) of all bytes before it.
+config. A chunk's `crc` is the CRC32C of its body, with the previous `crc` (the header's, for the
+first chunk) as the initial value. So chunks verify one by one, and only in their order. `length` is
+that of the whole file, and `digest` the BLAKE2b-256 (RFC 7693) of all bytes before it.
 
 Worked example: the header of group 1 up to entry 5 of term 3, with an empty config::
 
     45 4e 53 4e 41 50 53 48  01 00 00 00  01 00 00 00  05 00 00 00 00 00 00 00
     03 00 00 00 00 00 00 00  00 00 00 00  4e 66 a1 b4
 
-A snapshot is written, or received, under a temporary name (`.taking`, `.receiving` after its own),
-verified, synced, and only then renamed: the one before stays until that has happened.
+A snapshot is written, or received, under a temporary name (with the suffix `.taking` or
+`.receiving`). It is verified, synced, and only then renamed. The previous snapshot stays until that
+has happened.
 
 The CRCs and the length cover every byte but the digest, which takes many times as long to check.
 So a member checks it only for a file that it receives or sends, and not when it loads its own.
@@ -140,13 +141,15 @@ class SnapshotStore:
             return b""
 
     def writer(self, last: int, term: int, config: bytes) -> SnapshotWriter:
-        """Begin to write a snapshot; an unfinished one is removed. Raises DiskFull, OSError."""
+        """Return a writer for a new snapshot, after removing any that an earlier writer left
+        unfinished. Raises DiskFull, OSError."""
         self._remove_partial(TAKING)
         return SnapshotWriter(self, last, term, config)
 
     def receiver(self, last: int, term: int, size: int) -> SnapshotReceiver:
-        """Begin or continue to receive a snapshot of `size` bytes; other partial ones are removed.
-        Raises OSError."""
+        """Return a receiver for a snapshot of `size` bytes from another replica. It resumes an
+        interrupted transfer of the same snapshot; other partly received ones are removed. Raises
+        OSError."""
         name = f"{self.file_name(last, term)}{RECEIVING}-{size:x}"
         self._remove_partial(RECEIVING, keep=name)
         return SnapshotReceiver(self, Snapshot(last, term, b"", size, name))
@@ -158,7 +161,8 @@ class SnapshotStore:
         self.remove_received_up_to(last)
 
     def remove_received_up_to(self, last: int) -> None:
-        """Remove partly received snapshots that end with this entry or earlier. Raises OSError."""
+        """Remove the partly received snapshots that cover no entry beyond the index `last`. Raises
+        OSError."""
         later = self.file_name(last + 1, 0)
         for name in self.directory.names():
             if name.startswith(self._prefix) and RECEIVING in name and name < later:
@@ -180,8 +184,11 @@ class SnapshotStore:
             self.directory.remove(name)
 
     def commit(self, file: File, expected: Snapshot, *, check_digest: bool) -> Snapshot:
-        """Verify the temporary file of a snapshot, make it durable, rename it and close it. Raises
-        DamagedData (it is removed then), OSError."""
+        """Verify the temporary file of a snapshot, make it durable, give it its final name and
+        close it.
+
+        Raises OSError, and DamagedData after removing a file that fails verification.
+        """
         try:
             return self._publish(file, expected, check_digest)
         except DamagedData:
@@ -239,8 +246,8 @@ class SnapshotWriter:
             self._synced_offset = self._offset
 
     def finish(self) -> Snapshot:
-        """Write the trailer, read the file back, make it durable and rename it. Raises DiskFull,
-        OSError."""
+        """Complete the snapshot: write its trailer, verify the file, make it durable and give it
+        its final name. Raises DiskFull, OSError."""
         self._append(TRAILER.pack(0, 0, self._offset + TRAILER.size, b"")[:-DIGEST_BYTES])
         self._append(self._digest.digest())
         written = Snapshot(self._last, self._term, b"", self._offset, self._name)
@@ -280,8 +287,8 @@ class SnapshotReceiver:
         """Offset of the next expected byte."""
 
     def write(self, data: bytes) -> None:
-        """Write the bytes from `next_offset` on. Raises DamagedData if there are too many,
-        DiskFull, OSError."""
+        """Write received bytes at `next_offset`. Raises DamagedData if they go beyond the
+        snapshot's announced size, and DiskFull or OSError if writing fails."""
         if self.next_offset + len(data) > self._expected.size:
             why = "more bytes than were announced"
             raise DamagedData(self._expected.name, self.next_offset, why)
@@ -295,8 +302,8 @@ class SnapshotReceiver:
             self._file.sync()
 
     def finish(self) -> Snapshot:
-        """Verify the file, make it durable and rename it. Raises DamagedData (it is removed then),
-        OSError."""
+        """Verify the received file, make it durable and give it its final name. Raises OSError, and
+        DamagedData after removing a file that fails verification."""
         return self._store.commit(self._file, self._expected, check_digest=True)
 
     def close(self) -> None:
@@ -335,7 +342,8 @@ def read_header(file: File, name: str, group: int) -> Snapshot | None:
 def read_file_chunks(
     file: File, snapshot: Snapshot, *, check_digest: bool = True
 ) -> Iterator[bytes]:
-    """Yield the chunks of a file with this snapshot's header. Raises DamagedData, OSError."""
+    """Yield the verified chunks of an open snapshot file, whose header `snapshot` describes. Raises
+    DamagedData, OSError."""
     name, size = snapshot.name, file.size()
     digest = new_digest()
     offset = HEADER.size + len(snapshot.config)

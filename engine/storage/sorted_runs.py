@@ -191,7 +191,8 @@ def open_run(
 
 
 def _read_index(path: str, fd: int, size: int | None, digest: int | None) -> tuple[bytes, int]:
-    """Return the verified index and its offset."""
+    """Read and verify the index at the end of a run file. Return its bytes and its offset. Raises
+    DamagedData."""
     actual = os.fstat(fd).st_size
     if size is not None and size != actual:
         raise DamagedData(path, min(size, actual), f"{actual} bytes long instead of {size}")

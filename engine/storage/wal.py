@@ -139,7 +139,8 @@ class WriteAheadLog:
     # --- opening ---------------------------------------------------------------------------------
 
     def _begin(self, recovery: Recovery) -> None:
-        """Make the recovered log durable, and choose the segment that it continues in."""
+        """Make the recovered log durable, and prepare a segment for appending: a new one, or on a
+        full disk possibly the last one."""
         groups = self._sorted_groups()
         position, chain = choose_continuation(recovery, self._directory.free_bytes())
         number = max([0, segment_of(recovery.end), *self._segments]) + 1
@@ -241,10 +242,11 @@ class WriteAheadLog:
         return self._end
 
     def _continue_group(self, write: LogWrite) -> bool:
-        """Try the fast path of `_append_batch`, and return whether it applied.
+        """Try to append `write` by the fast path of `_append_batch`, and return whether that was
+        possible.
 
-        It handles the most common write: entries for the only group that the last batches wrote to,
-        when they fit in the active segment.
+        The fast path handles the most common write: entries for the only group that the last
+        batches wrote to, when they fit in the active segment.
         """
         if type(write) is not Append or self._deferred_write or self._failed:
             return False
@@ -486,7 +488,8 @@ class WriteAheadLog:
             self.write_watermark()
 
     def _close_segments_before(self, number: int) -> None:
-        """Close older segments, which no thread writes or syncs any more."""
+        """Close the files of the segments with a number below `number`. No thread may still be
+        writing or syncing them."""
         while self._open[0].number < number:
             segment = self._open.pop(0)
             with self._lock:
@@ -600,8 +603,11 @@ class WriteAheadLog:
             return self._pool.missing > 0
 
     def release(self) -> None:
-        """Free the disk space of prepared segments, and prepare none until `preallocate` is set.
-        The space that is reserved for votes and for the next append stays. Raises OSError."""
+        """Free disk space by removing spare segment files, and create none in advance until
+        `preallocate` is set again.
+
+        The space that is reserved for votes and for the next append stays. Raises OSError.
+        """
         with self._lock:
             self.preallocate = False
             needed = self._reserved_bytes + self._reserve
@@ -609,7 +615,8 @@ class WriteAheadLog:
             self._pool.shrink(0 if in_active else self._head_bytes() + needed)
 
     def _retire(self) -> Segment | None:
-        """Remove and return the oldest segment, if no group needs it."""
+        """If the oldest segment is obsolete, remove it from the log's list and return it; its file
+        stays. Otherwise return None."""
         oldest = min(self._segments)
         durable = self._durable
         if oldest >= segment_of(durable):

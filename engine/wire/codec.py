@@ -176,7 +176,8 @@ def decode(kind: int, body: bytes | memoryview) -> object:
 
 
 def decode_as(cls: type[M], body: bytes | memoryview) -> M:
-    """Return the decoded message of this registered class; raises as `decode` does."""
+    """Decode `body` as a message of the registered class `cls`. Raises `DecodeError` unless it is
+    exactly one valid message."""
     message = decode(kind_by_class[cls], body)
     assert isinstance(message, cls)
     return message

@@ -83,7 +83,8 @@ class Connection:
         self._socket, self._frames = self._monitored.socket, self._monitored.frames
 
     def _load_credentials(self, token: str, listed_keys: Callable[[], Iterable[str]]) -> None:
-        """Load keys or a token, depending on what the path names."""
+        """Load the keys or the token at the path `token`, depending on whether it names keys or a
+        token file."""
         if token_auth.is_keyring_path(token):
             from engine.wire.curve_client import CurveClient  # only needed with keys
 

@@ -96,7 +96,8 @@ class CurveClient:
         return servers
 
     def configure_socket(self, socket: zmq.Socket[bytes]) -> None:
-        """Set the socket options for the next connection."""
+        """Set our key pair on the socket, and the server key that the next connection attempt will
+        try."""
         self.reconnect_at = self.server = None
         set_curve_options(socket, self.keyring.key_pair, self._candidate.key)
 

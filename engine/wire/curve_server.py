@@ -47,7 +47,7 @@ FAILED = (
     | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
     | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
 )
-"""Events of failed handshakes; each has one bit."""
+"""Bit mask of the socket events with which ZeroMQ reports a failed handshake."""
 MONITORED_EVENTS = FAILED | zmq.EVENT_ACCEPTED
 
 
@@ -147,12 +147,14 @@ class CurveServer:
         self._self_test(socket)
 
     def set_address(self, address: str) -> None:
-        """Set the address at which the socket listens now."""
+        """Record the port of `address`, at which the socket now listens, so that `close_connection`
+        can recognize this listener's connections."""
         self._port = int(address.rpartition(":")[2])
 
     @property
     def pollable(self) -> int:
-        """Return the descriptor that becomes readable when a client authenticates."""
+        """Return the descriptor that becomes readable when a client's key is waiting to be checked
+        by `handle_auth_requests`."""
         return int(self.zap.getsockopt(zmq.FD))
 
     def _self_test(self, socket: zmq.Socket[bytes]) -> None:
@@ -256,7 +258,8 @@ class CurveServer:
             count_refused(self._counts, why)
 
     def on_socket_event(self, event: int, value: int, address: str) -> None:
-        """Handle a socket event: count connections, and those that never authenticate."""
+        """Handle an event of the socket's monitor: track the open connections, close a new one that
+        exceeds the limit, and count failed handshakes."""
         if address == self._test_address:
             return
         if event == zmq.EVENT_ACCEPTED:
@@ -276,7 +279,8 @@ class CurveServer:
             self._failed = False
 
     def _connection_limit(self) -> int:
-        """Return the maximum number of connections; the limit of open files may have changed."""
+        """Return the maximum number of connections. It is computed each time, because it depends on
+        the limit of open files, which may change."""
         soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         return min(self._connections_max, max(16, soft // 2))
 

@@ -153,7 +153,8 @@ class Dialer(Connection, Closeable):
             raise why
 
     def _handle_curve_event(self, curve_client: CurveClient, event: int) -> None:
-        """Raise RefusedError or ConnectionFailed if either side rejected the other's key."""
+        """Pass a socket event to `curve_client`, and reconnect if it wants another attempt. Raises
+        RefusedError or ConnectionFailed if authentication has failed."""
         if (error := curve_client.on_socket_event(event)) is not None:
             raise error
         if curve_client.reconnect_at is not None:

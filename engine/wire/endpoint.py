@@ -10,17 +10,20 @@ Handshake, one envelope each::
     listener  Welcome(node, incarnation)            the header has the link and cluster numbers
               HandshakeRefused(why, text)           instead, at any point
 
-Over ipc the private directory is the proof. With keys (`engine.wire.keyring`) CURVE has
-authenticated both sides before the hello, and a list has the roles of each key:
-`engine.wire.curve_server` is the listener's side, `engine.wire.curve_client` the dialer's. From
-`Welcome` on every envelope of this dialer has its random link number. That number, never ZeroMQ's
-routing ID, identifies the sender: a dialer that reconnects (with another routing ID) sends `Resume`
-and keeps its link.
+Over ipc no proof is needed, because other users cannot enter the socket's directory. With keys
+(`engine.wire.keyring`), CURVE has authenticated both sides before the hello, and the list of
+allowed keys gives each key's role. `engine.wire.curve_server` is the listener's side of that, and
+`engine.wire.curve_client` the dialer's.
 
-ZeroMQ reports little and keeps stale messages. So nothing is queued without a connection (IMMEDIATE
-and ROUTER_MANDATORY; a `Dialer` waits for one itself), a listener's queues are bounded, TCP
-detects lost hosts, and a monitor reports when a connection ends. ROUTER_HANDOVER stays off: our
-peers set no routing ID, so one that collides comes from a foreign client and is ignored.
+`Welcome` gives the dialer a random link number, which is in all its later envelopes. That number,
+never ZeroMQ's routing ID, identifies the sender: a dialer that reconnects (with another routing ID)
+sends `Resume` and keeps its link.
+
+By default, ZeroMQ hides lost connections, and delivers old messages after it reconnects. So nothing
+is queued without a connection (IMMEDIATE and ROUTER_MANDATORY; a `Dialer` waits for one itself), a
+listener's queues are bounded, TCP detects lost hosts, and a monitor reports when a connection ends.
+ROUTER_HANDOVER stays off: our peers set no routing ID, so one that collides comes from a foreign
+client and is ignored.
 """
 
 from engine.wire.dialer import Dialer

@@ -19,7 +19,7 @@ class ReaderLink(Link):
 
 
 class ClientLink(Link):
-    """Link of a key with the role `client`."""
+    """Link of a client whose key has the role `client`."""
 
     __slots__ = ()
 

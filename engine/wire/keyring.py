@@ -281,7 +281,8 @@ class AllowList:
         return list(self._by_key.values())
 
     def servers_at(self, address: str, role: str) -> list[Allowed]:
-        """Return the servers allowed at an address, for a client that connects as `role`."""
+        """Return the entries of the keys that a server at `address` may have: coordinators' keys if
+        the client's `role` is "worker", and otherwise replicas' keys."""
         server_role = "coordinator" if role == "worker" else "replica"
         host_and_port = address.removeprefix("tcp://")
         host = host_and_port.rpartition(":")[0]
@@ -323,7 +324,8 @@ class Keyring:
 
     @property
     def key_pair(self) -> tuple[bytes, bytes]:
-        """Return (public, secret) as bytes, for the socket options only."""
+        """Return (public key, secret key) as bytes. Use them only to set a socket's options, so
+        that the secret does not leak."""
         return bytes.fromhex(self.public), bytes.fromhex(self._secret)
 
 

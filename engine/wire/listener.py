@@ -120,7 +120,8 @@ class Listener(Closeable):
             self._curve.set_address(self.address)
 
     def _load_credentials(self, token: str, key_roles: frozenset[str]) -> None:
-        """Load keys or a token, depending on what the path names."""
+        """Load the keys or the token at the path `token`, depending on whether it names keys or a
+        token file."""
         if token_auth.is_keyring_path(token):
             from engine.wire.curve_server import CurveServer  # 4 ms, only needed with keys
 
@@ -399,8 +400,9 @@ class Listener(Closeable):
         self._send(route, number, handshake.Welcome(peer.link.node, peer.link.incarnation))
 
     def _replace_earlier(self, link: Link) -> bool:
-        """Drop the link of an earlier incarnation of this node. Return False if a later one is
-        connected."""
+        """Make way for the new `link` by dropping any existing link of the same node, and return
+        True. Return False instead if the existing link is of a later incarnation, or belongs to
+        another key."""
         number = self._number_of_node.get((link.role, link.node))
         if number is not None:
             peer = self._peers[number]
@@ -431,7 +433,8 @@ class Listener(Closeable):
         return self._check_sent(number, self._frames.send(route, frame, b""))
 
     def _check_sent(self, number: int, error: int) -> bool:
-        """Return whether a message was sent; handle a full queue and a closed connection."""
+        """Return whether a send to the link `number` succeeded, given its errno `error`. If the
+        connection is gone, mark the link as down. Any error but that or a full queue is raised."""
         if error == zmq.EHOSTUNREACH:
             self._mark_down(number)
         elif error not in (0, zmq.EAGAIN):
@@ -465,7 +468,8 @@ class Listener(Closeable):
         self._routes.pop(link, None)
 
     def _header_prefixes(self, number: int) -> list[bytes]:
-        """Return the headers of batched messages on this link, without the length."""
+        """Return, for each kind of message that is batched, the header with which it arrives on the
+        link `number`, without the length field."""
         kinds = self._batched_kinds
         return [envelope.pack(kind, self.cluster, number, b"")[:PREFIX_BYTES] for kind in kinds]
 

@@ -114,7 +114,8 @@ class MonitoredSocket:
         finalizer.atexit = False
 
     def events(self) -> list[int]:
-        """Return monitor events since the last call, with `FULL` for "too many connections"."""
+        """Return the numbers of the connection events since the last call. A refusal by a server
+        that has too many connections is reported as `FULL`."""
         if self._monitor_frames.idle:
             self._monitor_frames.idle = False  # valid only for this call
             return []

@@ -79,7 +79,8 @@ class ReconnectingDialer(Connection):
         return wake_at if self._curve is None else earliest(wake_at, self._curve.wake_at)
 
     def poll(self, frames: int = POLL_FRAMES_MAX) -> list[Event]:
-        """Return received messages, up to `frames`, and link changes."""
+        """Advance the connection and its handshake without blocking. Return the events: up to
+        `frames` received messages, and any changes of the link."""
         for event in self._monitored.events():
             self._drop_link()
             self._connected = event == zmq.EVENT_HANDSHAKE_SUCCEEDED

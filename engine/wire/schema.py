@@ -127,7 +127,8 @@ class MessageSchema:
         self.plain_shape = (self.cls, shapes) if all(shapes) else None
 
     def load(self, values: Any, depth: int) -> Any:
-        """Return a new instance from the array of its fields."""
+        """Check a decoded array of field values, and return an instance of the record class with
+        them. Raises SchemaError."""
         if type(values) is not tuple or len(values) != len(self.field_types):
             why = f"not an array of {len(self.field_types)} fields"
             raise SchemaError(f"{self.cls.__name__}: {why}")
@@ -252,7 +253,8 @@ def _origin_and_arguments(hint: Any) -> tuple[Any, tuple[Any, ...]]:
 
 
 def _resolve(cls: type, name: str, hint: Any) -> Any:
-    """Evaluate an annotation that contains text in the module of its class."""
+    """Return the type that the annotation `hint` stands for, evaluating any strings in it in the
+    module of `cls`. Raises TypeError."""
     import typing
 
     namespace = {"__annotations__": {name: hint}, "__module__": cls.__module__}
@@ -432,7 +434,8 @@ def _dump_map(value: Any, keys: frozenset[type], dump: Convert, depth: int) -> d
 
 
 def _check_keys(found: Collection[Any], keys: frozenset[type]) -> None:
-    """Check the types of keys before they are hashed: other types may not be hashable."""
+    """Raise SchemaError if a map has too many keys, or a key whose type is not in `keys`. This must
+    precede hashing the keys, since other types may not be hashable."""
     key_types = set(map(type, found))
     for other in key_types.difference(keys):
         raise SchemaError(f"{_type_name(other)} is wrong as a key here")
@@ -444,7 +447,8 @@ def _check_keys(found: Collection[Any], keys: frozenset[type]) -> None:
 
 
 def _convert_any(convert_map: Callable[..., dict[Any, Any]]) -> Convert:
-    """Return a converter of values of `Any`; `convert_map` is `_load_map` or `_dump_map`."""
+    """Return the function that checks and converts values of a field of type `Any`. `convert_map`
+    handles the maps in them: `_load_map` for decoding, `_dump_map` for encoding."""
 
     def converted(value: Any, depth: int) -> Any:
         # Lists, records and subclasses are refused: they would be decoded as another type.

@@ -2,9 +2,9 @@
 
 A port on loopback is open to every user of the machine, unlike an ipc socket in a private
 directory. So a server that listens at one writes 32 random bytes as hex into a file that only its
-owner can read, and clients must know them. The token itself is never sent: each side proves that it
-knows it by an HMAC-SHA256 over both nonces and its own side, so that a proof cannot be replayed or
-reflected (the handshake is described in `engine.wire.endpoint`).
+owner can read, and clients must know them. The token itself is never sent: each side proves its
+knowledge with an HMAC-SHA256 over both sides' nonces and the name of its own side, so that a proof
+cannot be replayed or reflected (the handshake is described in `engine.wire.endpoint`).
 """
 
 from __future__ import annotations

@@ -4,11 +4,11 @@ This is the `lockservice` lab of MIT's 6.824.
 
 `acquire` takes a lock if it is free, `release` frees it if it is held; neither waits, and any
 client may release. The *primary* and the *backup* are fixed when they are started. A client sends
-its requests to the primary. The primary orders the requests and forwards them, and an operation
-*takes effect* there when the backup has it: only then is it answered. So when the primary dies, the
-client sends its requests to the backup, which has every operation that was acknowledged, and the
-last response to each client (`engine.labs.sessions`): a repeated request gets the same response and
-is not executed again.
+its requests to the primary. The primary orders the requests and forwards them to the backup. It
+applies and answers an operation only once the backup has it. When the primary dies, the client
+sends its requests to the backup, which has every operation that was answered. The backup also has
+the last response to each client (`engine.labs.sessions`), so a repeated request gets the same
+response and is not executed again.
 
 The parts: `messages`; `lock_server`, both servers without I/O; `process`, the server process;
 `client`. `engine.testing.simulations.locks` tests them in the simulator.
@@ -24,6 +24,7 @@ What the lock service does not survive
   and a lock can have two holders. When the servers meet again both stop serving, but by then the
   harm is done. `engine sim locks --beyond partition` shows it. Deciding which server serves takes a
   third party (`engine.labs.views`).
-* A server that is stopped for longer than the other's timeout looks dead. The other server refuses
-  its messages when it wakes, and it then stops serving; so this alone is harmless.
+* A server that is stopped for longer than the other's timeout looks dead. When the stopped server
+  wakes, the other one refuses its messages, which makes it stop serving. So such a pause alone does
+  no harm.
 """

@@ -39,11 +39,11 @@ class ClientState:
         self.connected: set[str] = set()
 
     def acquire(self, name: str, timeout: Nanos | None = None) -> OperationCall:
-        """Take a lock; the result is whether it was free."""
+        """Return a call that takes a lock. The call's result is whether the lock was free."""
         return self._call(messages.ACQUIRE, name, timeout)
 
     def release(self, name: str, timeout: Nanos | None = None) -> OperationCall:
-        """Free a lock; the result is whether it was held."""
+        """Return a call that frees a lock. The call's result is whether the lock was held."""
         return self._call(messages.RELEASE, name, timeout)
 
     def _call(self, verb: str, name: str, timeout: Nanos | None) -> OperationCall:
@@ -109,7 +109,8 @@ class OperationCall(RetryingCall[bool]):
 
     @property
     def _alternative(self) -> int | None:
-        """Index of the other server, if there is one and it has not retired."""
+        """Return the index of the server that the client is not using now, or None if there is none
+        or it has stopped serving for good."""
         state = self.client_state
         others = set(range(len(state.servers))) - {state.current_server}
         return min(others - state.retired, default=None)

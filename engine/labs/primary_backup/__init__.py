@@ -11,12 +11,12 @@ retry.
 
 Why no acknowledged operation is lost, duplicated or stale
 
-* A replaced primary cannot answer: its backup acknowledges only forwards of the view that it acts
-  on itself, and is by then the primary of a later one. A primary that cannot reach its backup does
-  not answer alone: only the view service can decide that.
-* A backup is promoted only if it has all the data, and it pings the view's number only then. And a
-  primary serves only when the view service has acknowledged its ping in this incarnation, so a
-  server that restarts without data is recognized.
+* A replaced primary cannot answer: its former backup has become the primary of a later view, and no
+  longer acknowledges operations of the old view. A primary that cannot reach its backup does not
+  answer either, until the view service removes that backup from the view.
+* A backup is promoted only if it has all the data, which it reports by putting the view's number in
+  its pings. A primary serves only after the view service has acknowledged a ping that it sent since
+  its last start, so a server that restarts without data is recognized.
 * No operation takes effect while the data is copied to a new backup. So the forwarded operations
   continue exactly where the copy ends.
 

@@ -35,7 +35,7 @@ from engine.record import Record
 from engine.sansio import SECOND, Event, Link, LinkChanged, Nanos, Ready, Received, Send, peer
 
 PINGS_MAX = 64
-"""Maximum number of pings with a pending response; older ones are considered lost."""
+"""Maximum number of unanswered pings that a server remembers; older ones count as lost."""
 NUMBER_MAX = 1 << 62
 """Limit for operation numbers received from the network. A higher number could overflow the 64 bits
 of a message when it is incremented."""
@@ -86,7 +86,8 @@ class StoreServer:
     # --- core interface --------------------------------------------------------------------------
 
     def step(self, now: Nanos, events: Sequence[Event]) -> None:
-        """Handle events, send what is new or due, and ping if it is time."""
+        """Handle events, replicate the waiting operations if this server is the serving primary,
+        and ping the view service when that is due."""
         for event in events:
             if isinstance(event, Received):
                 self._handle(event.link, event.message)
@@ -127,8 +128,8 @@ class StoreServer:
             self._on_forward_ack(message)
 
     def _on_connected(self, link: Link) -> None:
-        """Repeat the ping, or the messages to the backup, when its connection is established,
-        because messages that were sent before are lost."""
+        """When the view service or the backup becomes connected, repeat the messages to it, because
+        those that were sent without a connection are lost."""
         if link == peer(self.config.views):
             self._ping_at = 0
         elif self.view.backup != NO_SERVER and link == peer(self.view.backup):
@@ -248,8 +249,8 @@ class StoreServer:
     # --- the backup ------------------------------------------------------------------------------
 
     def _is_for_current_view(self, view: int) -> bool:
-        """Return whether a message is for the backup of the current view; request the view if it is
-        newer."""
+        """Return whether `view`, the number in a primary's message, is the current view and this
+        server is its backup. If `view` is newer, ping the view service at once to learn it."""
         if view > self.view.number:
             self._ping_at = 0
         return view == self.view.number and self.backup

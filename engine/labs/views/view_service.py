@@ -127,7 +127,8 @@ class ViewService:
         return name in self._servers and name not in self._crashed
 
     def _pick_spare(self) -> str:
-        """Return a server without a role in the view, or one that lost its role in a restart."""
+        """Return a server that could become the backup, or `NO_SERVER`. It either has no role in
+        the current view, or has lost its role by restarting."""
         for name in self._servers:
             if name not in (self.primary, self.backup) or name in self._crashed:
                 return name

@@ -125,7 +125,8 @@ def _connections(sockets: Iterable[Descriptor]) -> dict[int, str]:
 
 
 def _leads_to_server(own: Any, peer: Any, own_ports: set[object]) -> bool:
-    """Return whether a connection with these addresses leads to a server in another process."""
+    """Return whether a socket with the local address `own` and the remote address `peer` is a
+    client's connection to a server in another process."""
     is_pair, is_accepted = not peer, _port(own) in own_ports
     is_on_same_host = not isinstance(peer, tuple) or peer[0] == own[0]
     is_to_itself = is_on_same_host and _port(peer) in own_ports  # as in a Jupyter kernel

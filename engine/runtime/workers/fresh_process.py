@@ -122,7 +122,8 @@ def _close_unused() -> None:
 
 
 def _shared_supervisor(modules: tuple[str, ...]) -> Supervisor:
-    """Return a supervisor whose zygote is alive and has the current limits of this process."""
+    """Return the default supervisor for a `FreshProcess`. A new one is created if its zygote has
+    died, or if this process's inheritable settings, such as resource limits, have changed."""
     method, inherited = "fork" if has_pidfd() else "spawn", inherited_state()
     for supervisor, at_start in _shared.items():
         if supervisor.method == method and at_start == inherited:

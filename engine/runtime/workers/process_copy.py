@@ -129,7 +129,8 @@ def _display_as_text() -> None:
 
 
 def _log_without_buffers() -> None:
-    """Drop the program's buffered log records, and buffer none, since a worker never flushes."""
+    """In a forked child, drop the log records that the program's `MemoryHandler`s have buffered,
+    and turn their buffering off, since a worker never flushes them."""
     if handlers := sys.modules.get("logging.handlers"):
         for reference in sys.modules["logging"]._handlerList:
             if isinstance(handler := reference(), handlers.MemoryHandler):

@@ -1,9 +1,9 @@
 """Progress pages: shared memory in which workers publish their progress without any messages.
 
-A file of `slots` pages of 16 unsigned 64-bit words in native byte order, mapped by the coordinator
-and by each worker. A worker writes its own page with plain stores (kernels included), the
-coordinator reads; there are no locks, so a reader may see some words newer than others. The user of
-the pages defines the meaning of the words (`engine.mapreduce.progress`).
+The coordinator and all workers map one file, which has a page for each worker. A page has 16
+unsigned 64-bit counters in native byte order. A worker writes its own page directly, from Python or
+from compiled code, and the coordinator reads it. There are no locks, so some of the counters that
+it reads may be newer than others. `engine.mapreduce.progress` defines what they mean.
 """
 
 from __future__ import annotations

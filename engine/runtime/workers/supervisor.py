@@ -258,7 +258,8 @@ class Supervisor(Closeable):
             starter.reap(node)
 
     def _on_zygote_died(self, starter: Starter) -> None:
-        """Report the workers of a dead zygote, which the kernel has killed."""
+        """Handle the death of the zygote, the process that forks the workers: kill all its workers,
+        and report them as exited."""
         for child in self._children.values():
             _kill(child)
         for node in [*sorted(self._starting), *self._children]:

@@ -180,7 +180,8 @@ class ZygoteStarter:
         return (self._channel.fileno(),)
 
     def disconnect(self) -> None:
-        """Close this process's ends of the channel and the pipe."""
+        """Close this process's end of the channel to the zygote, and its end of the pipe by which
+        workers detect its exit."""
         self._channel.close()
         os.close(self._lifeline)
 
