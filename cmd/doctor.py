@@ -277,8 +277,8 @@ def disk() -> Finding:
 
 
 def sync() -> Finding:
-    """Measure how long it takes to sync a small append to the disk. A job waits for many such syncs
-    of its journal, and for one of each output file."""
+    """Measure how long it takes to sync a small append to the disk, and warn if that is slow. It
+    matters because a MapReduce job syncs its journal many times, and each output file once."""
     import statistics
     import tempfile
 

@@ -54,8 +54,9 @@ def table_lines(rows: Sequence[Sequence[str]], numeric: Sequence[bool]) -> list[
     The first row has the headings. The first columns have names and the last has remarks; the
     columns marked in `numeric` are aligned on the right.
 
-    If the terminal is too narrow, the table is transposed if it then fits. Otherwise rows are
-    grouped to shorten their names, and the columns that do not fit continue in further tables.
+    If the terminal is too narrow, a table with one column of names and no remarks is transposed,
+    provided that it then fits. Otherwise rows are grouped to shorten their names, and the columns
+    that do not fit continue in further tables.
     """
     columns: list[Column] = [[*map(printable, column)] for column in zip(*rows, strict=True)]
     *padded, remarks = map(_pad, columns, numeric)

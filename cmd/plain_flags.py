@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 else:
 
     class Flags:
-        """Values of a command line as attributes, like an `argparse.Namespace`."""
+        """Parsed values of a command line, as attributes, like an `argparse.Namespace`."""
 
         def __init__(self, **values: object) -> None:
             vars(self).update(values)

@@ -24,8 +24,8 @@ WORKERS_MAX = 512
 
 
 class Row(Record):
-    """Settings for one row of a job's benchmark, with the value of `--parameter` already filled
-    in."""
+    """Settings for measuring a job with one number of workers and one value of `--parameter`. They
+    give one row of the benchmark's table."""
 
     name: str
     flags: list[str]
@@ -114,8 +114,11 @@ def _worker_counts(text: str) -> list[int]:
 
 
 def run(flags: Namespace, kind: str, versions: Callable[[Row], list[JobProgram]]) -> int:
-    """Run the benchmark of a job, print its report, and return the exit code. `versions` returns
-    the programs to compare for one row."""
+    """Run the benchmark of a job, print its report, and return the exit code.
+
+    `versions` is called for each combination of a number of workers and a value of `--parameter`.
+    It returns the programs to measure with these settings.
+    """
     from engine.bench.job_benchmark import JobBenchmark
     from engine.bench.job_inputs import find_books, write_text
     from engine.runtime.system import usable_cores
@@ -195,8 +198,8 @@ def _blank_report(flags: Namespace, kind: str, work: Path) -> Report:
 
 
 def _text_size(flags: Namespace, value: str, cores: int) -> int:
-    """Return the size in bytes of the text to generate, for this `value` of the parameter. Return 0
-    if the job has inputs of its own."""
+    """Return the size in bytes of the input text that the benchmark must generate when
+    `--parameter` has this `value`. Return 0 if the command line names input files."""
     from engine.corpora.generate import parse_size
 
     if flags.inputs:

@@ -71,8 +71,9 @@ def parse_parameter(text: str) -> Parameter:
 
 
 def parameter_of(flags: Namespace, texts: list[str]) -> Parameter:
-    """Return the `--parameter`, or `NO_PARAMETER` without that flag. Raises UsageError if none of
-    `texts` contains its placeholder."""
+    """Return the parameter that `--parameter` defines, or `NO_PARAMETER` without that flag. Raises
+    UsageError if there are several, or if none of `texts` contains `{NAME}`, the placeholder for
+    its values."""
     from engine.bench.growth import NO_PARAMETER
 
     if not flags.parameter:

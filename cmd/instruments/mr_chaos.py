@@ -121,8 +121,8 @@ def _fault_counts(report: dict[str, Any]) -> list[str]:
 
 
 def _faults(report: dict[str, Any]) -> Iterator[str]:
-    """Yield a report line for each fault of the last seed. If the test failed, that is the failing
-    seed."""
+    """Yield the report's lines that list the faults of the last seed that was tried. If the test
+    failed, it failed with that seed."""
     for run in report["runs"]:
         if run["seed"] != report["runs"][-1]["seed"]:
             continue

@@ -49,8 +49,8 @@ def count_keys(count: int) -> str:
 
 
 def value_text(found: KeyValue | Event) -> bytes:
-    """Return the value of a key or event for text output. A Redis container is shown as its kind,
-    such as `<hash>`."""
+    """Return the value of a key or event for text output. A Redis hash, list or other container is
+    shown as its kind, such as `<hash>`."""
     return found.value if found.kind in ("string", "") else f"<{found.kind}>".encode()
 
 

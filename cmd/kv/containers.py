@@ -21,8 +21,8 @@ from engine_cmd.kv.client_flags import key_value_json
 def read_container(
     flags: Namespace, store: Store, key: bytes, kind: str
 ) -> Content | KeyValue | None:
-    """Read the members of a key that `get` has found to hold a container. The key may have changed
-    since, so the result can also be a string or None.
+    """Read the members of a key that holds a container, such as a hash or a list. If another client
+    has replaced or deleted the key meanwhile, return its new string value or None.
 
     Raises RefusedError with `--raw` or `--output`, or if the container has changed since
     `--revision`.

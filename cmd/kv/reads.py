@@ -198,9 +198,12 @@ def _print_rows(flags: Namespace, rows: Iterable[KeyValue], *, keys_only: bool) 
 
 
 def _container_line(flags: Namespace, row: KeyValue) -> bytes:
-    """Return the output line for a key that holds a container, with its kind in place of a value.
+    """Return the output line for a key that holds a container, such as a hash or a list. The line
+    has the container's kind in place of a value.
+
     With `--escape`, a backslash before the kind distinguishes it from any string. With `--null`,
-    raise RefusedError."""
+    raise RefusedError.
+    """
     if flags.null:
         key = row.key[:100].decode("utf-8", "surrogateescape")
         raise RefusedError(f"The key {key!a} holds a {row.kind}: use --keys-only or --escape.")

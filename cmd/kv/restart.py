@@ -25,9 +25,12 @@ LISTEN_FLAGS = {
 
 
 def restart_commands(flags: Namespace, argv: Sequence[str], folder: str) -> RestartCommands | None:
-    """Return the builders of the command lines with which the replica in `folder` checks the
-    installed code and restarts itself. Return None if this process's own command line is not
-    `engine kv serve` with `argv`, so that it cannot be repeated."""
+    """Return two functions that build command lines for upgrading the replica in `folder`. One
+    command checks the installed code, and the other restarts the replica with it.
+
+    Return None if this process was not started as `engine kv serve` with `argv`, since its command
+    line then cannot be repeated.
+    """
     from engine.runtime.self_restart import program_of
     from engine.storage.member_dir import relative_to_cwd
     from engine.store_replica import RestartCommands

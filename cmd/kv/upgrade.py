@@ -109,8 +109,9 @@ def _groups(flags: Namespace) -> dict[str | None, ClusterEndpoints]:
 
 
 def _neighbours(endpoints: ClusterEndpoints) -> dict[str, ClusterEndpoints]:
-    """Return the other running groups and the controller from the same cluster file, by name. They
-    may share hosts with this group, so a restart command can affect them too."""
+    """Return the endpoints of the other running groups of a sharded store, and of its controller,
+    by name. They may share hosts with the group at `endpoints`, so a restart command can affect
+    them too. Return {} unless the store is sharded and has a cluster file."""
     from engine.kv.admin.endpoints import file_endpoints
 
     if (file := endpoints.file) is None or endpoints.part is None:

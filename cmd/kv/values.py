@@ -62,7 +62,8 @@ def write_value(path: str, value: bytes) -> None:
 
 
 def write_chunks(path: str, chunks: Iterator[bytes], *, keeps_mode: bool = False) -> None:
-    """Write a file that only this user can read; an existing one is replaced atomically.
+    """Write `chunks` to a file, and replace an existing file atomically. Only this user can read
+    the result, unless `keeps_mode` keeps the permissions of an existing file.
 
     A symbolic link is kept and its target is replaced. Devices and pipes are written to directly.
     """

@@ -122,8 +122,9 @@ def _run_commands(flags: Namespace, arguments: list[str]) -> None:
 
 
 def _begin(flags: Namespace, store: Store) -> WatchStream:
-    """Start the watch and return it. Print the revision after which it reports all changes: on
-    stdout with `--announce`, otherwise on stderr unless `--after` has given it."""
+    """Start the watch and return it. Also print the revision after which it begins: on stdout with
+    `--announce`, and otherwise on stderr, unless the user has chosen that revision with `--after`.
+    """
     stream = store.watch(text_bytes(flags.key), prefix=flags.prefix, after=flags.after)
     if flags.announce and flags.json:
         print_json({"event": "start", "after": str(stream.after)})

@@ -328,11 +328,8 @@ def fix_hash_seed(flags: Namespace) -> None:
 
 
 def make_request(flags: Namespace) -> Request:
-    """Build the `Request` for a job from parsed flags.
-
-    A flag sets the field of the same name. A field for which the verb has no flag keeps its
-    default.
-    """
+    """Build the `Request` for a job from parsed flags. Each flag sets the request's field of the
+    same name. Fields for which the command has no flag keep their defaults."""
     from engine.mapreduce.client import Request
     from engine.mapreduce.inputs.input_files import SELECTION_OPTIONS
 

@@ -18,10 +18,12 @@ ADMIN_ENDPOINTS = "the folders or admin endpoints of its replicas: A,B,C"
 
 
 def endpoints(flags: Namespace, socket: str) -> list[str]:
-    """Return the "admin" or "clients" endpoints of the replicas that `--cluster` names.
+    """Return an endpoint of each replica that `--cluster` names. `socket` selects which one:
+    "admin" or "clients".
 
-    A replica's folder stands for the socket file of that name in it. For "admin", `--cluster` may
-    also be the folder of a whole group that `up` has started.
+    `--cluster` lists endpoints, which are returned as they are, or folders of replicas, in which
+    the Unix socket is called `socket`. For "admin", it may also be the folder of a whole group that
+    `up` has started.
     """
     if socket == "admin" and os.path.isfile(f"{flags.cluster}/cluster.json"):
         from engine.kv.cluster_config import load_cluster

@@ -221,8 +221,9 @@ def _change(
 def _print_moves(
     flags: Namespace, store: Deployment, configuration: ShardConfiguration, moves: Moves
 ) -> int:
-    """Print the shard moves of a change and, with `--wait`, wait until they are complete. If the
-    change has no moves, `--wait` waits for those of earlier commands."""
+    """Print which shards a new `configuration` moves between which groups, and return the exit
+    code. With `--wait`, wait until these moves are complete or, if there are none, until the moves
+    of earlier commands are."""
     from engine.runtime.stderr_log import log_line
     from engine.shards.admin.operations import follow_moves
 

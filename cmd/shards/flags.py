@@ -23,7 +23,7 @@ REPLICAS = 3
 TIMEOUT = 10.0
 SHARDS = 16
 """Default number of shards. More shards allow more groups, but make batching less effective, since
-only requests to the same shard share a frame."""
+a client batches only requests to the same shard."""
 
 
 def folder_parser(

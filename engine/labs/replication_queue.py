@@ -62,8 +62,8 @@ class ReplicationQueue(Generic[Operation]):
         self._sent_count = 0
 
     def batches_to_send(self, now: Nanos) -> list[tuple[int, tuple[Operation, ...]]]:
-        """Return the batches to send now, as (number of waiting operations before the batch,
-        operations)."""
+        """Return the batches of operations that must be sent to the backup now. Each is a pair
+        (position of its first operation in the queue, operations)."""
         if self._retry_at is not None and now >= self._retry_at:
             self._sent_count = 0
         batches: list[tuple[int, tuple[Operation, ...]]] = []

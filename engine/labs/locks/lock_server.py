@@ -204,7 +204,8 @@ class LockServer:
         self._notify_backup(now)
 
     def _notify_backup(self, now: Nanos) -> None:
-        """Notify the backup that its state is out of date, in case it is still alive."""
+        """Tell the backup, in case it is still alive, that the primary now serves without it, so
+        that the backup's state is out of date."""
         if self.role == ALONE and self.config.backup:
             self._sends.append(Send(self._backup, messages.ServingAlone()))
             self._notify_at = now + self.config.failover_timeout

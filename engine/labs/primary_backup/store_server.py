@@ -106,7 +106,8 @@ class StoreServer:
         return Ready(sends=sends, wake_at=min(self._ping_at, retry_at))
 
     def check(self) -> None:
-        """Assert those invariants of the class that one server can check alone."""
+        """Assert that this server's role, data, view numbers and waiting operations are consistent
+        with each other."""
         assert self.primary or not self._queue, len(self._queue)
         complete = self.complete_view
         assert not self.primary or complete == self.view.number, (complete, self.view)
@@ -213,8 +214,8 @@ class StoreServer:
         self._sends.append(Send(link, response))
 
     def _replicate(self, now: Nanos) -> None:
-        """Advance the waiting operations. Without a backup, apply them at once. With one, first
-        finish sending it the copy of the table, and then forward them."""
+        """Process the client operations that wait at the primary. Without a backup, apply them at
+        once. With one, first finish copying all data to it, and then forward the operations."""
         if self.view.backup == NO_SERVER:
             self._apply_acknowledged(len(self._queue))
         elif self._current_chunk is not None:
