@@ -76,7 +76,8 @@ def find_order(operations: Sequence[Operation]) -> list[int] | None:
 
 
 def _reads(operations: Sequence[Operation]) -> list[Read] | None:
-    """Return all reads with an answer, or None if an answer is impossible."""
+    """Return the result of each completed read of the one key that the operations append to. Return
+    None if a result cannot be right, as when it names another key."""
     name = next(
         operation.argument[0] if operation.kind == "append" else operation.argument
         for operation in operations
@@ -101,7 +102,8 @@ def _reads(operations: Sequence[Operation]) -> list[Read] | None:
 
 
 def _order_appends(operations: Sequence[Operation], fragments: Sequence[str]) -> list[int] | None:
-    """Return the append that created each version from 1 up, or None if that is impossible.
+    """Return the positions in `operations` of the appends that created the key's versions 1, 2 and
+    so on. Return None if no order fits the responses.
 
     `fragments`, the parts of the longest text that was read, determine the first versions. A later
     version that no response names must come from an append of unknown outcome. Such appends are

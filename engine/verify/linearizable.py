@@ -195,11 +195,11 @@ def overall_verdict(judged: Iterable[KeyResult]) -> str:
 
 
 def blocked_operations(operations: Sequence[Operation], order: Iterable[int]) -> list[int]:
-    """Return the positions of the candidates for the next operation after the partial order
-    `order`.
+    """Return the positions of the operations that could come next, by their times, after those at
+    the positions in `order`.
 
-    They are not in the order, have a known outcome, and were called before any other such operation
-    returned.
+    Among the completed operations that are not in `order`, these are the ones that were called
+    before any had returned.
     """
     included = set(order)
     candidates = [

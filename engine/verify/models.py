@@ -30,7 +30,8 @@ from engine.record import Record
 from engine.verify.history import Operation, OperationCheck, is_int, operation_args
 
 TransitionTable = tuple[bytes, int, PrefixTree | None, list[bytes] | None]
-"""The arguments `steps`, `initial`, `tree` and `texts` of the kernel's `search`."""
+"""A model and its operations, encoded for the compiled search: the arguments `steps`, `initial`,
+`tree` and `texts` of `engine.kernels.linearizability.search`."""
 
 
 # --- valid arguments and results -----------------------------------------------------------------

@@ -115,7 +115,9 @@ class _TraceChecker(GroupState):
         HANDLERS[event](self, member, row)
 
     def _check_iteration(self, member: ReplicaState) -> None:
-        """Check what only holds at the end of a loop iteration."""
+        """Check two rules at the end of a member's loop iteration. It must have adopted the highest
+        term that it has received. If it has changed the membership, the previous configuration and
+        an entry of its own term must be committed."""
         if member.term < member.term_received:
             self.report(
                 "monotone", f"received term {member.term_received}, but stays in term {member.term}"

@@ -81,7 +81,8 @@ class GroupState:
     # --- restarts ---------------------------------------------------------------------------------
 
     def on_start(self, row: dict[str, Any]) -> ReplicaState:
-        """Start a member with the state that it found on its disk, and check that state."""
+        """Handle the trace event `row`, in which a member starts or restarts. Check the log that
+        the member found on its disk, and return its state."""
         if sum(max(0, count) for _, count in row["terms"]) > START_ENTRIES_MAX:
             path, line = self.location
             raise UsageError(
@@ -215,8 +216,9 @@ class GroupState:
     def _check_config_change(
         self, member: ReplicaState, index: int, new: Sequence[list[int]]
     ) -> None:
-        """Check a configuration that a leader creates. What must be committed by then is checked at
-        the end of the loop iteration."""
+        """Check that the quorums of a leader's `new` membership configuration overlap those of the
+        previous one. Also note the change, so that its preconditions are checked at the end of the
+        loop iteration."""
         previous, current = member.written.configs[-1]
         member.config_change = (index, previous)
         joint_config, plain_config = (current, new) if current[1] else (new, current)

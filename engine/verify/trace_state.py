@@ -34,7 +34,8 @@ class ExpectedLog:
 
     @property
     def end(self) -> Position:
-        """Term and index of the last entry, in the order in which logs are compared."""
+        """Term and index of the last entry. Of two logs, the one with the greater pair is more up
+        to date."""
         return (self.terms[-1] if self.terms else self.base_term), self.last
 
     @property
@@ -50,7 +51,8 @@ class ExpectedLog:
         return self.terms[index - self.base - 1] if index <= self.last else -1
 
     def apply_record(self, record: list[Any]) -> None:
-        """Apply a written record, valid or not."""
+        """Update the log with a record that the member has written: a term and vote, appended
+        entries, or a snapshot. The record is applied even if it breaks a rule of Raft."""
         kind, first = record[:2]
         if kind == "state":
             self.term, self.vote = record[1:]
@@ -143,7 +145,8 @@ class ReplicaState:
 
 
 def split_appends(records: Iterable[list[Any]]) -> Iterable[list[Any]]:
-    """Split appends into single entries, as they reach the disk."""
+    """Yield the log records, with each append of several entries split into one append per entry,
+    since a crash may keep only the first entries."""
     for record in records:
         if record[0] == "append":
             for index, entry in enumerate(record[2], record[1]):

@@ -114,7 +114,8 @@ def format_value(value: Any) -> str:
 def key_data(
     result: KeyResult, model: Model, circumstances: Circumstances = NO_CIRCUMSTANCES
 ) -> dict[str, Any]:
-    """Return one key's data for the page's script; times are replaced by their rank."""
+    """Return the data from which the HTML page draws the history of one key. For the drawing, each
+    time is replaced by its position in the sorted list of all times."""
     operations = result.operations
     times = sorted(
         {operation.called for operation in operations}

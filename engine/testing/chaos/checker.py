@@ -43,8 +43,8 @@ detect late or repeated events."""
 
 
 class Checker(StoreThread):
-    """Thread that checks the history of each key set once the clients have stopped using the
-    set."""
+    """Thread that checks the recorded history of each key set (a few keys that clients use together
+    for a while) once the clients have stopped using that set."""
 
     def __init__(
         self, shared: SharedState, folder: Path, servers: Sequence[str], via: Mapping[str, str]
@@ -56,7 +56,8 @@ class Checker(StoreThread):
         self._read_started_at = 0.0
         """Start time of the pending read from the store; 0 if there is none."""
         self._without_store = False
-        """True if the final state is no longer read from the store."""
+        """True if the checker no longer reads the keys' final values from the store, and checks
+        only the clients' operations."""
         self._finishing = threading.Event()
         super().__init__(shared, servers, via, READ_SECONDS)
 
@@ -127,9 +128,11 @@ class Checker(StoreThread):
         return bool(self._without_store or self.shared.violations or self.shared.thread_errors)
 
     def _read_final_state(self, store: Store, key_set: KeySet) -> dict[str, str] | None:
-        """Read the final values of a set, and add the read to its history.
+        """Read the final values of the keys in `key_set` from the store, and add that read to the
+        set's history.
 
-        Retries until a replica answers. Returns None if the store may be unavailable for good.
+        Retries until a replica answers. Returns None instead if a read fails after the test has
+        failed or was stopped, since the store may then never answer.
         """
         read = read_whole_set(key_set)
         while True:

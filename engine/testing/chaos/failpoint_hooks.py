@@ -238,7 +238,7 @@ def _hook_log_sync(counter: FailpointCounter) -> None:
             super().__init__()
             self._done = 0
             self._folders: list[int] = []
-            """Tickets of pending syncs that include the folder."""
+            """Sequence numbers (tickets) of the pending syncs that also sync the log's folder."""
 
         def submit(self, ticket: int, files: tuple[int, ...], folder: int = -1) -> None:
             counter.hit("before segment sync")
@@ -265,7 +265,9 @@ def _hook_log_sync(counter: FailpointCounter) -> None:
 
 
 def _member_kind(path: str) -> str:
-    """Return "member" for a member file; "" for other files, which have their own failpoints."""
+    """Return the kind "member", as used in the names of failpoints, if `path` is the file that
+    identifies a replica's data directory. Return "" for other files, whose failpoints are installed
+    elsewhere."""
     return "member" if file_kind(os.path.basename(path)) == "member" else ""
 
 

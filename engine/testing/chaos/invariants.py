@@ -198,10 +198,12 @@ class MinimumTraffic:
         injected: Mapping[str, int],
         partitioned_reads: int | None,
     ) -> list[str]:
-        """Return a description of each minimum of operations or faults that the run has missed.
+        """Return the reasons why a run had too few operations or faults to be meaningful; [] if it
+        had enough.
 
-        `operation_kinds` are all kinds of operations. `partitioned_reads` is the number of reads
-        answered during partitions, or None if there was no partition.
+        `acknowledged` and `injected` count the operations and the faults by kind. In a run of 10 s
+        or more, each of `operation_kinds` must have been acknowledged. `partitioned_reads` is the
+        number of reads answered during partitions, or None if none are required.
         """
         shortfalls = []
         count, minimum = sum(acknowledged.values()), int(self.OPERATIONS_PER_SECOND * self.seconds)

@@ -122,7 +122,8 @@ class Keeper(Closeable):
         return KeptProcess(self, self._start(streams, "run_program", command, dict(environment)))
 
     def check(self) -> None:
-        """Raise ConnectionFailed if the keeper process has ended, which also ends its children."""
+        """Raise ConnectionFailed if the helper process has ended. The programs that it started have
+        then ended too."""
         self.request("reap")
 
     def _start(self, streams: Sequence[int | None], *request: Any) -> int:

@@ -130,7 +130,7 @@ class Children:
                     release_guard()
 
     def close(self) -> None:
-        """End all descendants, before the folders are removed."""
+        """Kill all descendants of this process, so that their temporary folders can be removed."""
         kill_descendants()
 
 

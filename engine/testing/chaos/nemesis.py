@@ -38,7 +38,8 @@ RESET_INTERVAL = 0.06
 connection to break."""
 RECOVERY_KILLS = 3
 JOURNAL_BYTES_MAX = 1 << 28
-"""Journal size of a replica's disk after which the replica is killed, to empty the journal."""
+"""Size limit for the recording of a replica's writes, which is kept to simulate power losses.
+Beyond it the replica is killed, so that the recording can be emptied."""
 REPAIR_SECONDS = 20.0
 EXIT_SECONDS = 20.0
 DISK_FULL_SECONDS = 5.0
@@ -403,7 +404,8 @@ class Nemesis:
     def _await_effect(
         self, names: list[str], count: int, is_affected: Callable[[str, Status], bool]
     ) -> int:
-        """Wait until a disk fault has affected `count` replicas, or until their logs stop growing.
+        """Wait until `is_affected` shows that a disk fault has hit `count` of the replicas `names`.
+        Give up if their logs stop growing, or after a time limit.
 
         Return the number of affected replicas. If it is 0, the fault is recorded as having had no
         effect.

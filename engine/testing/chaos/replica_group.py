@@ -147,11 +147,11 @@ class ReplicaGroup(Closeable):
         return self.folder / name
 
     def start(self, name: str, *, in_place_of: str = "", **options: Any) -> None:
-        """Start or restart a member, with additional command-line `flags`. `options` are passed to
-        `Cluster.start`.
+        """Start or restart a member. The option `flags` adds command-line flags, and other
+        `options` are passed to `Cluster.start`.
 
-        With `in_place_of`, the member runs with its own data directory, but under the name and the
-        addresses of that other process.
+        `in_place_of` names another member. The process then runs under that member's name and
+        addresses, but with the data directory of `name`.
         """
         place = in_place_of or name
         initial_members = self._initial_members.items()

@@ -103,12 +103,12 @@ class ShardFaults:
         self.check_shards(intact)
 
     def swapped_groups(self, target: str) -> None:
-        """At the end of a shard move, swap the folders of the second group's replica and of a
-        replica of the first group.
+        """Move a shard between the two groups, and then restart one replica of each group with the
+        other one's folder.
 
-        The old owner has not learnt yet that the new owner serves the shard. After the swap, its
-        request for the state of the move reaches a replica of its own group. The old owner must not
-        take the answer as permission to serve the shard again. With the target `all`, the other
+        The shard's old owner has not learnt yet that the move is complete. When it asks the other
+        group, the swap makes its question reach a replica of its own group. It must not take that
+        replica's answer as permission to serve the shard again. With the target `all`, the other
         replicas of the first group stay down.
         """
         store, source = self.store, OTHER if target == "all" else FIRST

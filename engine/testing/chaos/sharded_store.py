@@ -233,7 +233,8 @@ class ShardedStore(Deployment, Closeable):
         self._connect()
 
     def _rebuild_controller(self) -> None:
-        """Take the steps of `engine shards rebuild-controller`, for the replicas of this run."""
+        """Create and start a new shard controller from what the groups remember, as `engine shards
+        rebuild-controller` does."""
         records = self._retry(self._collect_records)
         self._disconnect()
         rebuilt, self._next_controller = self._next_controller, self.parts[CONTROLLER]

@@ -106,7 +106,8 @@ class SharedState:
     # --- clients ---------------------------------------------------------------------------------
 
     def begin_operation(self, client_group: int, rng: random.Random) -> KeySet:
-        """Return a key set for the next operation, and count the operation as in flight."""
+        """Pick one of the sets of keys that this group of clients currently uses, count a new
+        operation as in flight on it, and return it."""
         with self.lock:
             sets = self._client_groups[client_group]
             index = rng.randrange(len(sets))
@@ -200,7 +201,7 @@ class SharedState:
 
 
 def was_applied(entry: Operation) -> bool:
-    """Return whether the result says that a value was written or deleted."""
+    """Return whether a completed operation has written or deleted a value."""
     if entry.kind in READS:
         return False
     if entry.kind in ("put", "append"):

@@ -116,7 +116,8 @@ class Checker:
         return outcome.exit_code is None or self.fails(self.check_alone(one))
 
     def looks_at(self, one: CheckInput, paths: Sequence[str]) -> bool:
-        """Run the check, and return whether it opens or inspects one of these paths."""
+        """Run the user's check on the crash state `one`, and return whether it opens or inspects
+        one of these paths."""
         return bool(self._pool.call("looks_at", self._message(one), self.timeout, paths))
 
     def go_one_at_a_time(self) -> bool:

@@ -26,8 +26,9 @@ from engine.testing.crash.settings import KILL, POWER_LOSS, TORN, CrashSettings
 from engine.testing.crash.tree import FileOperation, State, Tree, counted, digest
 
 NEWEST = 4
-"""Number of the most recent unsynced files, and of unsynced name changes, whose loss is tried one
-by one after each operation. One random older one is tried too."""
+"""Number of files with unsynced data, newest first, for which a crash that loses only that file's
+data is simulated. The same limit applies to unsynced changes of names. One random older file or
+change is tried too."""
 RANDOM_TEARS = 2
 CRASHES_PER_POINT_MAX = 53
 
@@ -46,8 +47,9 @@ class Crash(Record):
     node: int = 0
     """ID of the file that lost data, if the crash affects just one file; otherwise 0."""
     lost_from: int = 0
-    """Number of the first unsynced operation on the file `node`. If the crash loses only changes of
-    names, it is the number of the first lost one."""
+    """Position in the recording of the first unsynced operation on the file that loses data
+    (`node`). If the crash loses only changes of names, such as renames, it is the position of the
+    first lost one."""
     damaged: int = 0
     """Number of the first operation on the file `node` that the crash tears or loses."""
 
@@ -120,13 +122,13 @@ class CrashStates:
                 yield number, crash, state
 
     def _candidates(self) -> Iterator[tuple[Crash, State]]:
-        """Yield crashes and their states, starting with the operations that matter most for a
-        sample.
+        """Yield simulated crashes, each with the folder contents that it leaves. The most useful
+        ones come first, since the test may stop at `max_states`.
 
-        A replay can only go forward, so the operations are taken in batches, with one replay for
-        each. A batch has about as many operations as the limit of states still allows. If that
-        limit may be reached, the first batch tries only kills. They yield few states each, so it
-        can cover more operations.
+        The recording can only be replayed forward, so its file operations are taken in batches,
+        with one replay for each. A batch has about as many operations as `max_states` still allows.
+        If that limit may be reached, the first batch simulates only kills. They leave few states
+        per operation, so that batch can cover more operations.
         """
         limit, only = self._settings.max_states, self._settings.only
         points, visited = self._points_by_priority()[: 2 * limit], 0

@@ -107,11 +107,11 @@ class FailureRuns:
     def findings(
         self, known: list[CrashFinding], progress: Callable[[int], None]
     ) -> list[CrashFinding]:
-        """Make all planned runs, count them in the report, and return one finding per cause and
-        file.
+        """Run the program once for each planned error or signal, and return the problems found, one
+        per cause and file.
 
-        If a run leaves the same files as a kill that already has a finding in `known`, it is added
-        to that finding.
+        `known` has the problems that simulated crashes have already shown. A run that leaves the
+        same files as one of those kills is added to that problem instead.
         """
         groups = {number: one.group for one in known for number in one.group.states}
         kills: dict[int | None, FailureGroup] = {

@@ -261,10 +261,10 @@ class Diagnosis:
     def _group(
         self, cause: str, number: int, crash: Crash, node: int = 0, path: str = ""
     ) -> FailureGroup:
-        """Return the group for a failure that is blamed on operation `number`, and create it if
-        needed.
+        """Return the group of failed crashes to which `crash` belongs, and create it if needed.
+        `number` is the position of the file operation that is blamed for the failure.
 
-        Failures share a group if they have the same cause and the same source line or path pattern.
+        Crashes share a group if they have the same cause and the same source line or path pattern.
         If `node` names a file, all problems with that file's data count as one cause.
         """
         operation = self._operations[number]

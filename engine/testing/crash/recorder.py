@@ -286,8 +286,9 @@ class Recorder(MountBorder):
             self._commit_stores()
 
     def _is_ordered_with_stores(self, call: StoppedCall) -> bool:
-        """Return whether stores into mapped files must be recorded before this call. They must if
-        the call may change or sync the folder, may print, or follows new output."""
+        """Return whether the program's writes into memory-mapped files must be recorded before this
+        system call. They must if the call may change or sync the folder, may print, or follows new
+        output."""
         if call.verb != "write" or self._printed() != self._printed_when_compared:
             return True
         stats = _stat(call.path())
@@ -404,8 +405,8 @@ class Recorder(MountBorder):
     def _commit(
         self, verb: str, node: int, printed: tuple[int, int], path: str = "", new_path: str = ""
     ) -> None:
-        """Add an operation to the recording, made of the tree changes (`Step`) since the last
-        operation. Do nothing if there were no changes."""
+        """Add one file operation to the recording. It consists of all changes to the folder that
+        were observed since the previous operation. Do nothing if there were none."""
         if not self._steps:
             return
         if len(self.operations) == OPERATIONS_MAX:

@@ -90,7 +90,8 @@ class CrashReport:
         return [data[:size] for data, size in zip(self.printed, crash.printed, strict=True)]
 
     def details(self, finding: CrashFinding) -> list[tuple[str, str]]:
-        """Return the labelled lines that describe a finding."""
+        """Return the report's lines about one problem that the test found, as (label, text) pairs
+        such as ("cure", …)."""
         group = finding.group
         operation = self.operations[group.operation - 1]
         stdout, stderr = finding.example.printed

@@ -121,7 +121,8 @@ class _CrashTest:
         self._summarize()
 
     def _describe_crashes(self, findings: list[CrashFinding]) -> None:
-        """Put the numbers of the checked states into the report, and note what was left out."""
+        """Record in the report how many crash states were checked and how many failed. Add notes on
+        what was not tested, and on temporary files that a crash leaves behind."""
         report, states = self._report, self._states
         report.workers, report.states = self._pool.workers, len(self._outcomes)
         report.is_sample = not states.is_complete or self._checker.has_hung

@@ -280,7 +280,8 @@ class Sandbox:
         return f"/proc/self/fd/{self._stdin}" if is_file else os.devnull
 
     def expect(self, state: State) -> None:
-        """Record the result of the undisturbed run, with which later runs are compared."""
+        """Remember the folder contents that the program leaves without a crash. The contents after
+        later runs are compared with them."""
         self._expected = self._settings.without_ignored(self._complete(state))
 
     def check(self, message: Sequence[Any], timeout: float) -> CheckOutcome:

@@ -38,8 +38,8 @@ class LostFile(Record):
     path: str
     copy: str
     place: str
-    """Path to which the backup is restored. It is `path` if that is free or the file was emptied,
-    and otherwise a free name beside it."""
+    """Path to which the backup is restored. It is the original `path` if nothing is there now, or
+    if the file there was emptied. Otherwise it is an unused name in the same folder."""
 
 
 def store_of(work: str) -> str:

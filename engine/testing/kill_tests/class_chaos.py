@@ -196,9 +196,9 @@ class ClassChaosRun(ChaosRun):
             raise WrongData(f"{name} is not deterministic, and a replica was repaired: {found[1]}.")
 
     def _await_halt(self) -> None:
-        """Wait for the replicas to detect that they differ, and then either halt or repair the one
-        that differs. If they do so in time, raise WrongData with their message, which names the
-        command at fault."""
+        """Give replicas whose states differ time to notice that themselves. If they then halt or
+        repair one replica, raise WrongData with their message, which names the command at fault.
+        Return if they do neither in time."""
         timeout = self._recovery_timeout()
         deadline, request = Deadline(timeout, POLL_SECONDS), prepare_commands([b""], [b""])
         with Store([*map(self.group.client_address, self.group.names)], timeout=timeout) as store:

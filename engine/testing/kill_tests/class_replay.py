@@ -144,11 +144,12 @@ class Replay:
         self._calls: Sequence[Operation] = [operations[n] for n in model.order_of(operations)]
 
     def run(self, *, observes: bool = False, reloads: bool = False) -> list[Step]:
-        """Replay all calls on a new object, and return a `Step` for its construction and for each
-        call.
+        """Replay all calls on a new object, and return a `Step` with checksums for its construction
+        and for each call.
 
-        With `observes`, also fill in `reads` and `changes`. With `reloads`, save and load the
-        object each time its state is checksummed.
+        With `observes`, also record calls of clocks and random generators in `reads`, and changed
+        global variables in `changes`. With `reloads`, save and load the object each time its state
+        is checksummed.
         """
         definition, profile = self.definition, self._on_call if observes else None
         outside = OutsideState(definition)

@@ -230,7 +230,8 @@ class ProgramRun:
         return [number for number, count in self.requests.items() if count]
 
     def _count_requests(self, number: int) -> int:
-        """Return the number of requests that a group has received since the last call."""
+        """Return how many requests the replica group with this `number` has received since the last
+        call, and add them to `requests`."""
         group, new = self._groups[number], 0
         for name in group.running():
             pid = group.cluster.node(name).process.pid

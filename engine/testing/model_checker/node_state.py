@@ -252,7 +252,8 @@ def _capture_progress(member: int, p: Progress) -> tuple[Any, ...]:
 
 
 def capture_state(raft: Raft, disk: DurableState, pending: tuple[WriteGroup, ...]) -> NodeState:
-    """Return the core's state between two steps."""
+    """Return the state of a Raft core, with its disk and its unsynced writes, as an immutable
+    value. Call it between two loop iterations."""
     last_indexes = [last for _, last, _ in raft._unsynced_writes]
     pending = tuple([g._replace(last=last) for last, g in zip(last_indexes, pending, strict=True)])
     assert not raft._dirty, raft
@@ -287,7 +288,8 @@ def started_node(node_id: int, disk: DurableState, options: StepOptions) -> Node
 
 
 def freeze_timers(raft: Raft, options: StepOptions) -> None:
-    """Set all times so that no timer expires and no recent contact counts."""
+    """Reset all timestamps of a Raft core, so that no timer expires by itself and no other node
+    counts as recently heard from."""
     raft.now, raft.leader_seen_at, raft.sync_time = NOW, LONG_AGO, 0
     role: Any = raft.role
     if type(role) is Leader:
@@ -328,8 +330,9 @@ def run_event(before: NodeState, kind: str, value: Any, options: StepOptions) ->
 def run_step(
     raft: Raft, before: NodeState, kind: str, value: Any, options: StepOptions
 ) -> StepResult:
-    """Run one loop iteration of this core, whose state is `before`, as
-    `engine.sansio_server.Server.run_once` does."""
+    """Let the Raft core `raft`, whose state is `before`, handle one event in one loop iteration, as
+    a real server would. `kind` and `value` describe the event, such as the delivery of a message.
+    """
     freeze_timers(raft, options)
     disk, pending = before.disk, before.pending
     released_messages: tuple[Message, ...] = ()
@@ -382,7 +385,8 @@ def _step(raft: Raft, kind: str, value: Any, options: StepOptions) -> None:
 
 
 def _attach_entries(send: Send, log: DurableState) -> Message:
-    """Attach the entries to a message, as the server does."""
+    """Return the message of `send` as it goes onto the network. The Raft core only names the
+    entries that an AppendEntries request must carry, so they are filled in from `log`."""
     message = send.message
     if type(message) is not WithEntries:
         assert isinstance(message, Message), message
@@ -401,8 +405,12 @@ def _find_problem(
     log: DurableState,
     promises: Sequence[Message],
 ) -> str:
-    """Return a description of the first violated invariant, or "". `log` is the node's disk with
-    all writes applied, synced or not."""
+    """Check one node's step from the state `before` to the state `delayed`. Return a description of
+    the first violated invariant, or "".
+
+    `log` is the node's disk with all writes applied, synced or not. `promises` are sent messages
+    whose terms, votes and acknowledgements must already be durable.
+    """
     old_log, new_log = before.entries(), log.entries
     committed, synced = before.commit_index, delayed.synced_index
     still_leads = 0 < before.led_term() == delayed.led_term()
@@ -432,7 +440,8 @@ def _votes_twice(before: NodeState | DurableState, delayed: NodeState | DurableS
 
 
 def _check_promise(message: Message, disk: DurableState) -> str:
-    """Check that a message promises only state that is durable at its sender."""
+    """Check that the term, vote or acknowledged entries in a message are on its sender's `disk`.
+    Return a description of the problem, or ""."""
     if (type(message) is VoteRequest or type(message) is VoteReply) and message.pre:
         return ""
     if message.term > disk.term:

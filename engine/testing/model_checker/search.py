@@ -216,8 +216,11 @@ class ModelChecker:
                 yield Transition(child, node_index, event, renaming, "")
 
     def _fit_network(self, messages: list[int]) -> Iterable[Sequence[int]]:
-        """Return the possible selections of `messages` that stay in a network of limited capacity.
-        With `losses` these are all combinations that fit; otherwise only the first messages stay.
+        """Return the alternatives for which of `messages` stay in flight, given that the network
+        holds at most `bounds.in_flight`.
+
+        If there are too many, `bounds.losses` allows every selection of that size. Without it, the
+        only alternative is to keep the first messages.
         """
         limit = self.bounds.in_flight
         if len(messages) <= limit:
@@ -229,7 +232,9 @@ class ModelChecker:
     def _possible_events(
         self, nodes: list[int], budget: int, messages: list[int]
     ) -> Iterator[tuple[int, int, int, list[int]]]:
-        """Return (position, event, budget after it, messages after it) of all possible events."""
+        """Yield each event that can happen next in a state, as (index of the node, event, new
+        budget, messages still in flight). The budget encodes how many more elections, crashes and
+        other limited events are allowed."""
         table = self.table.messages
         previous = -1
         for position, message in enumerate(messages):
@@ -265,7 +270,7 @@ class ModelChecker:
         self, budget: int, messages: list[int]
     ) -> Iterator[tuple[int, int, int, list[int]]]:
         """Yield the events in which two messages arrive together at one node, in either order. Each
-        is (node's position, event, budget, remaining messages)."""
+        is (index of the node, event, the unchanged `budget`, messages still in flight)."""
         table = self.table.messages
         for first, second in dict.fromkeys(permutations(messages, 2)):
             node_index = table[first][0].to - 1
@@ -282,8 +287,12 @@ class ModelChecker:
         return DELIVER, self.table.messages[event - FIRST_MESSAGE]
 
     def _run_event(self, key: int) -> tuple[int, tuple[int, ...], bool, str]:
-        """Run the core; return (node after it, messages sent, whether `_check_history` is needed,
-        problem)."""
+        """Run one event on one node, and cache the result. `key` has the number of the node's state
+        in its upper 32 bits, and that of the event in the lower ones.
+
+        Return the number of the new state, the numbers of the sent messages, whether the invariants
+        that span all nodes must be checked again, and the violated invariant or "".
+        """
         number, event = key >> 32, key & 0xFFFFFFFF
         previous = self.table.nodes[number]
         try:
@@ -328,8 +337,13 @@ class ModelChecker:
     def _check_history(
         self, decided: int, previous: int, node_index: int, nodes_after: list[int]
     ) -> tuple[int, str]:
-        """Call `check_history` for a step of the node at `node_index`, and cache the result. Return
-        the number of the new commit history, and the violated invariant or ""."""
+        """Check Raft's safety invariants after a step of the node at `node_index`, and cache the
+        result.
+
+        States are passed by their numbers in the `StateTable`. `decided` is the history of leaders
+        and commits so far, and `previous` is the node's state before the step. Return the number of
+        the new history, and the violated invariant or "".
+        """
         key = (decided, previous, node_index, *nodes_after)
         result = self._checked.get(key)
         if result is None:

@@ -124,8 +124,9 @@ class StateTable:
     def state(
         self, nodes: list[int], history: int, budget: int, messages: Sequence[int]
     ) -> tuple[bytes, int]:
-        """Return the representative of all states that differ only in names, and the renaming that
-        leads to it."""
+        """Encode a state of the cluster as bytes, after renaming its nodes so that states which
+        differ only in node names get the same bytes. Return the bytes, and the index in `RENAMINGS`
+        of the renaming that was used."""
         first, second, third = nodes
         classes = self._symmetry_class
         pattern = _order_pattern(classes[first], classes[second], classes[third])

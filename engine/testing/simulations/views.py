@@ -152,7 +152,8 @@ class ViewCluster(PlannedCluster):
     # --- servers ---------------------------------------------------------------------------------
 
     def _observe_server(self, server: SimulatedServer) -> None:
-        """Record the server's next ping, and let a primary copy its data to its backup."""
+        """Record the view number that a server is about to ping. If the server acts as primary,
+        check that its view has no other, and schedule the copy of its data to the backup."""
         self.pinged.add((*server.identity, server.acting_view))
         view = server.view
         if not server.is_primary:
@@ -253,7 +254,9 @@ class ViewCluster(PlannedCluster):
         self.counters["views"] += self.service.number
 
     def _check_view_change(self) -> None:
-        """Check the service's change of view after each of its loop iterations."""
+        """Check that the view service, if it has advanced to a new view, was allowed to do so. For
+        example, the old primary must have acknowledged the old view. Call it after each of the
+        service's loop iterations."""
         service, old = self.service, self.last_view
         incarnations = service._incarnations
         if service.number == old.number:

@@ -392,8 +392,9 @@ class PlannedCluster(Cluster):
         self.network.faults = pipe_faults(self.plan)
 
     def schedule_faults(self, faults: Mapping[str, Callable[[], None]], *periods: Nanos) -> None:
-        """Schedule each fault as many times as the plan says. Each occurs at a random time within a
-        duration that is chosen from `periods`."""
+        """Schedule calls of the functions in `faults`, each as often as was drawn for its name in
+        this seed. For each call, one of `periods` is picked, and then a random delay up to that
+        length."""
         for name, inject in faults.items():
             for _ in range(self.plan[name]):
                 self.queue.schedule_within(self.queue.rng.choice(periods), inject)
@@ -405,7 +406,8 @@ class PlannedCluster(Cluster):
             process.pause(self.queue.rng.randrange(2 * SECOND))
 
     def partition(self, names: Sequence[str], others: Sequence[str]) -> None:
-        """Partition two groups for up to 2 s, in one direction or both."""
+        """Block the messages between the processes `names` and `others` for up to 2 s, in one
+        direction or both."""
         direction = self.queue.rng.randrange(3)
         if direction != 1:
             self.block_links(names, others)

@@ -324,7 +324,8 @@ class SimulatedDisk:
         self.process_died()
 
     def _surviving_changes(self) -> list[_NameChange]:
-        """Choose the changes that survive: a prefix of the changes of each name."""
+        """Choose at random which unsynced creations, renames and removals survive a power loss.
+        Once a change of a name is lost, all later changes of that name are lost too."""
         rng = self._rng
         surviving = []
         lost_names: set[str] = set()

@@ -84,10 +84,10 @@ class Inode:
 
 
 def survival_odds(rng: Random, count: int) -> list[float]:
-    """Draw a survival probability for each of `count` changes.
+    """Return, for each of `count` unsynced changes, the probability that it survives a power loss.
 
-    Drawing each change independently would hardly ever leave all of them, none of them, or only the
-    first few.
+    The probabilities follow a random pattern: all 0.5, all 1, all 0, or 1 for the first few changes
+    only. With 0.5 alone, the other three outcomes would hardly ever occur.
     """
     pattern = rng.randrange(5)
     if pattern < 2:

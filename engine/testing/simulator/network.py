@@ -33,7 +33,7 @@ class PipeFaults(Record):
 
 
 def pipe_faults(plan: Mapping[str, Any]) -> PipeFaults:
-    """Return the pipe faults of a seed's plan."""
+    """Return the rates of message faults in `plan`, the random settings of one seed."""
     return PipeFaults(**{name: plan[name] for name in PipeFaults._fields if name in plan})
 
 

@@ -146,12 +146,13 @@ class SimulationRunner:
         return None
 
     def replay(self, seed: int, mutant: str | None = None) -> str:
-        """Return the table of events of a seed; the last line is its digest."""
+        """Run the simulation with this seed, and return its events as a table. The last line has a
+        hash of all events, by which runs can be compared."""
         return self.run_seed(seed, mutant, keep=True).as_table()
 
     def main(self, argv: Sequence[str] | None = None) -> int:
-        """Run `engine sim NAME`: replay a seed, run many, or measure mutants. Returns 1 on
-        failure."""
+        """Run `engine sim NAME`, which prints the events of one seed, runs many seeds, or counts
+        how many seeds it takes to find each planted bug. Returns 1 on failure."""
         options = self._parse_arguments(argv)
         if options.hunt:
             return self._measure_mutants(options.seed, options.seeds or 300, options.json)

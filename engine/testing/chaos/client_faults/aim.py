@@ -146,8 +146,9 @@ class Aim:
         return self._sites[name]
 
     def _count_down(self, site: Site, kind: str) -> bool:
-        """Count one more request of a site towards the next fault of this kind, and return whether
-        that fault is due."""
+        """Count one more request towards the next fault of this kind, and return whether that fault
+        is due and still within its limits. `site` has the counters for requests with the same
+        operation and key prefix."""
         _, skipped, site_max, run_max = FREQUENCIES[kind]
         if kind not in site.to_skip:
             site.to_skip[kind] = site.rng.randint(skipped, skipped + skipped // 2)

@@ -51,8 +51,9 @@ class Injector:
         self._calls = native.Calls()
         self._now, self._seconds_max = 0.0, inf
         self._gives_up = True
-        """Whether native clients are taken to give up on a write at some point. In a run with the
-        fault `outage:after`, it is False until a client has done so."""
+        """True if `Store` and `AsyncStore` clients are assumed to have a timeout, and so to give up
+        on a write eventually. In a run with the fault `outage:after`, it is False until a client
+        has really given up."""
         self._replica_fault = ""
 
     # --- commands of the harness -----------------------------------------------------------------
@@ -249,8 +250,8 @@ class Injector:
             self._deliver(client, message, requests)
 
     def _ends(self, watch: Request) -> bool:
-        """Return whether a fault ends this watch instead of delivering its next events. If the
-        watch has no fault yet, first decide whether it gets one."""
+        """Return whether an injected fault ends this watch, so that the client must not get its
+        next events. The watch may be chosen for that fault during this call."""
         if not watch.fault and self._is_aiming() and self._choose(watch, [aim.END_WATCH]):
             self._record(watch.cause, events.ENDED_WATCH)
         return bool(watch.fault)

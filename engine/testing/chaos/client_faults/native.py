@@ -55,8 +55,8 @@ class Calls:
         it has been sent to so far."""
 
     def request(self, row: commands.Command, mode: int, number: int) -> Request:
-        """Return the `Request` for one command of a message. A retry gets the same object as the
-        first attempt."""
+        """Return the `Request` that represents `row`, one command in a client's message. A retry
+        gets the same object as the first attempt."""
         session, sequence, command = (row[0], row[1], row[2:]) if mode == WRITE else (b"", 0, row)
         last, request = self.sessions.get(session), _request(command)
         if last and last.sequence == sequence:
@@ -183,10 +183,10 @@ def as_compacted(message: Message) -> bytes:
 def _replace_rows(
     content: Any, positions: Collection[int], kept: int, rest: commands.Command
 ) -> tuple[bytes, ...]:
-    """Return the frames of a message with some rows (commands or answers) changed.
+    """Return the frames of a message, with some of the commands or answers in them rewritten.
 
-    Each row at one of `positions` keeps its first `kept` fields, followed by `rest`. Positions are
-    numbered across all frames.
+    `positions` selects these commands or answers, counted across all frames. Each keeps its first
+    `kept` fields, followed by `rest`.
     """
     frames, first = [], 0
     for number, *rows in _frames(content):

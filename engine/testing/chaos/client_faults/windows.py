@@ -90,11 +90,12 @@ class Outage(Window):
 
 
 class ReadOutage(Outage):
-    """Outage that is triggered by a native request without a session, such as a read.
+    """Outage that is aimed at a read, or another request without a session, of a `Store` or
+    `AsyncStore` client.
 
-    The request may be a retry whose answer the client has just received, so the client may not be
-    waiting at all. Therefore only requests with the same operation and key prefix are dropped at
-    first. The full outage begins once several of them have shown that a client is waiting.
+    At first it drops only requests with the same operation and key prefix as that request. Once
+    several of these have shown that a client is really waiting, it drops all. The first request
+    alone does not show that: it may be a retry whose answer the client has just received.
     """
 
     def __init__(self, cause: str, ends_at: float, target: Request) -> None:

@@ -189,7 +189,7 @@ class PowerLoss(Closeable):
 
     @property
     def process_count(self) -> int:
-        """Number of processes that were recorded since the last loss."""
+        """Number of processes whose writes were recorded since the last simulated power loss."""
         return self._get("attached")
 
     @property
@@ -268,7 +268,9 @@ class PowerLoss(Closeable):
         return value
 
     def _set(self, **fields: int) -> None:
-        """Set fields of the header, one after the other, while processes read them."""
+        """Set fields in the header of the shared journal file, through which the recorded processes
+        learn which disk faults to inject. Each field is written in one step, since these processes
+        may be reading it."""
         # `struct.pack_into` would clear a field first, and `write_left` of 0 means a full disk.
         with memoryview(self._memory).cast("q") as words:
             for word, value in fields.items():

@@ -103,8 +103,9 @@ class Durability:
         return number, self._generations[number]
 
     def add(self, entry: JournalEntry) -> None:
-        """Process the next record of the journal. A change of names may be passed only if it really
-        took place."""
+        """Take the journal's next record into account: a write, a truncation, a sync, or a change
+        of names such as a rename. The caller must leave out a change of names that was begun but
+        never took place."""
         if entry.kind in (WRITE, CUT):
             change = FileChange(
                 entry.journal_offset, entry.offset, entry.length, entry.old_size, entry.old_data

@@ -120,8 +120,8 @@ class _SectorVersions:
                     self._touched[sector].append(number)
 
     def version_of(self, sector: int) -> int:
-        """Return the number of the last change that survives in a sector. Newer changes are undone
-        there."""
+        """Return the number of the file's last change (counted from 1) that survives the power loss
+        in this sector, or 0 if none does."""
         if sector not in self._chosen:
             self._chosen[sector] = self._choose(sector)
         return self._chosen[sector]

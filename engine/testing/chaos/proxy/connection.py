@@ -154,8 +154,8 @@ class ProxiedConnection:
             state.record_lost(size)
 
     def add_delayed(self, direction: int, size: int) -> None:
-        """Add a message of `size` bytes to the count of delayed messages. A negative size takes one
-        off the count."""
+        """Count a message of `size` bytes as being delayed in this direction. When its delay is
+        over, call this method again with `-size`."""
         self._delayed[direction] += 1 if size > 0 else -1
         self._delayed_bytes[direction] += size
 
@@ -178,7 +178,9 @@ class ProxiedConnection:
             endpoint.flush()
 
     def can_close(self) -> bool:
-        """Return whether both sockets can be closed now."""
+        """Return whether the proxy should close both sockets now: an end has closed and its
+        remaining data is delivered, both have closed, or a lost handshake message requires a new
+        connection."""
         if len(self.endpoints) < 2:
             return False
         if self.handshake_lost and not self.link.any_direction_blocked:

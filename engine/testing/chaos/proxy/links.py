@@ -191,8 +191,9 @@ class Link:
             self._drop_armed, self._awaited_connection = True, None
 
     def apply_rule(self, name: str, arguments: tuple[Any, ...]) -> None:
-        """Apply a rule, such as "cut" or "delay", to this link. A later rule overrides an earlier
-        one of the same kind, so rules can be replayed on a new link."""
+        """Apply a command of the test, such as "cut" or "delay", to this link. A later command
+        overrides an earlier one of the same kind, so a new link can catch up by applying all
+        earlier commands in order."""
         if name == "message_faults":
             self.message_faults = MessageFaults._make(arguments)
         elif name == "cut":

@@ -238,7 +238,8 @@ class ProxyServer:
             self._schedule(link.hide_exit_for, self._end_silence, link, link.replies_dropped)
 
     def _flush_or_close(self, connection: ProxiedConnection) -> None:
-        """Write buffered data, close the connection if it is due, and update epoll."""
+        """Write a connection's buffered data. Then close the connection if nothing is left to
+        relay, or else update the events for which epoll watches it."""
         if connection.state is ConnectionState.CLOSED:
             return
         connection.flush()

@@ -44,8 +44,9 @@ SHOWN_MAX = 100
 
 
 class Call(Record):
-    """One entry of a trace: a call of one of the job's methods, or a note. Texts are shortened, but
-    digests cover the whole value."""
+    """One entry in the trace of a job's run: a call of one of the job's methods, or a note of
+    another event, such as a read of the clock. Texts are shortened, but digests cover the whole
+    value."""
 
     step: int
     """Step of the pipeline, from 1. It is 0 for a read of the clock, which may happen before the

@@ -132,8 +132,8 @@ class Experiment(Record):
     faults: tuple[Fault, ...] = ()
 
     def again(self, number: int) -> Experiment:
-        """Return a copy of this experiment for its repetition with this number. Only repetition 1
-        is traced."""
+        """Return a copy of this experiment for running it again. `number` counts the repetitions,
+        and only repetition 1 records the calls of the job's methods."""
         changes = self.changes | {"is_traced": number == 1}
         return self._replace(name=f"{self.name}-again-{number}", changes=changes)
 

@@ -123,8 +123,9 @@ def _explain_grouping(calls: tuple[Call, Call], varied: list[Call]) -> tuple[str
     """Return a sentence of evidence, and advice, for a `combine` whose result depends on how its
     values are grouped.
 
-    The second of `calls` is the net result of several nested calls of `combine`. So it may contain
-    a value from `map` that none of these calls has yielded.
+    `calls` has the result for all values of a key at once, and the final result of combining them
+    in parts. The latter may contain a value from `map` that no call of `combine` has yielded.
+    `varied` is the trace of the run that combined in parts.
     """
     key = calls[0].subject
     whole, parts = _differing_pairs(calls) or ("one result", "another")

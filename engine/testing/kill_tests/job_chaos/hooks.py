@@ -74,8 +74,8 @@ def _send(channel: int, packet: dict[str, Any], descriptor: int) -> None:
 
 
 def _reach(point: str, amount: int = 1, **details: Any) -> None:
-    """Report to the test process that `amount` tasks have passed a point, and wait until it lets
-    this process continue."""
+    """Tell the test process that `amount` tasks have passed `point`, a named place at which it may
+    inject a fault. Then wait until it lets this process continue."""
     settings = json.loads(os.environ[SETTINGS])
     packet = {"point": point, "step": settings["step"], "pid": os.getpid(), "amount": amount}
     answer, theirs = os.pipe()
@@ -86,8 +86,9 @@ def _reach(point: str, amount: int = 1, **details: Any) -> None:
 
 
 def _prepare_process(folder: str, variation: Variation | None) -> None:
-    """Install the experiment's clock and random seed in this process or, outside experiments,
-    record the files that the job writes. Call it before the job is imported."""
+    """Prepare this process for a test run, before it imports the job. With a `variation`, install
+    its virtual clock and random seed. Without one, start recording in `folder` which files the
+    job's own code writes."""
     if variation is None:
         record_side_files(folder)
     else:

@@ -226,7 +226,8 @@ class JobChaos:
             self._differing = self._reference, control
 
     def _run_control(self, expected: RunResult) -> tuple[JobRun, RunResult]:
-        """Make the control run, the baseline for the experiments, and return it with its result.
+        """Run the job with one worker, fixed seeds and a virtual clock, as the baseline for
+        experiments that each change one condition. Return the run and its result.
 
         If the job reads the clock and the result is not the expected one, try again with a virtual
         clock that advances more slowly.
@@ -314,8 +315,9 @@ class JobChaos:
 
 
 def _changed_file(app: str, before: dict[str, Any], now: dict[str, Any]) -> str:
-    """Return a phrase that names the input or code that has changed since `before`. If `now` is
-    empty, only the inputs are checked, against the files themselves."""
+    """Return a phrase such as "the input a.txt" that names what has changed between two runs of a
+    job. `before` and `now` identify each run's inputs and code. If `now` is empty, compare the
+    inputs in `before` with the files on disk."""
     for name, identity in (before | now).items():
         if now and before.get(name) != now.get(name):
             return f"the input {public_name(name)}" if name else f"the code of {app}"

@@ -196,9 +196,10 @@ class VariedWorker:
     # --- map ---
 
     def _reorder_map(self, executor: PythonExecutor) -> None:
-        """Call `map` twice for each record of a block, from the last to the first.
+        """Patch the executor so that it calls `map` twice for each record, and goes through each
+        block of input backwards. A `map` that keeps state then gives other results.
 
-        The executor then gets the pairs of the second calls, in the order of the input.
+        The pairs of the second calls are passed on, in the order of the input.
         """
         job, map_records, function = self._job, executor._map_records, self._job.map
         results: list[list[Pair] | BaseException] = []
@@ -266,8 +267,9 @@ def _map_in_pieces(
 
 
 def _own_methods(job: Job) -> list[str]:
-    """Return the names of the methods to trace: those that the job's author has written, and
-    `line`, whose calls link output lines to keys."""
+    """Return the names of the job's methods whose calls are recorded: those that its author has
+    written, and always `line`. That method formats an output line, so its calls link lines to keys.
+    """
     written = (name for name in METHODS if name == "line" or has_method(job, name))
     return [name for name in written if not isinstance(getattr(job, name), Aggregation)]
 
@@ -296,8 +298,8 @@ def _combine_nested(
 
 
 def _as_stored(table: GroupTable, values: list[Any]) -> list[Any]:
-    """Return values as they come back from the engine's table, which is how `combine` receives
-    them. For example, lists become tuples."""
+    """Return the values as `combine` would receive them after they were stored in `table`. For
+    example, lists become tuples."""
     if _IMMUTABLE.issuperset(map(type, values)):
         return values
     found: list[Any] = []

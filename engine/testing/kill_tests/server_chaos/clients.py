@@ -26,7 +26,8 @@ class InvalidReply(Exception):
 
 
 class RequestFailed(Exception):
-    """A request or an attempt to connect failed with an error that leaves the connection usable."""
+    """The server has replied with an error, or the user's client class has raised one. The test's
+    `Connection` object stays open after this exception, whereas after an OSError it is replaced."""
 
 
 class Connection(Protocol):

@@ -33,8 +33,9 @@ outgoing connection can take a server's port while the server restarts."""
 
 
 class Cluster(Closeable):
-    """Base class for the nodes under test; the caller starts them. Their processes and files are
-    removed by `close`, or when this process ends. Power losses need `traced`."""
+    """Base class for the set of servers (nodes) under test. The caller starts them. Their processes
+    and files are removed by `close`, or when this process ends. With `traced`, their file
+    operations are recorded, which is needed to simulate power losses."""
 
     has_cas = False
     is_from_file = False

@@ -45,8 +45,9 @@ class AimingRecorder(Recorder):
         self._aim, self._killed_at = ("", 0), ""
 
     def run(self, start: Callable[[], object], aim: Aim) -> tuple[int | None, str]:
-        """Run the server until it ends. Return its exit code, and a description of the file
-        operation at which it was killed, or ""."""
+        """Run the server with `start` until it ends, and kill it at the file operation that `aim`
+        specifies. Return its exit code, and a description of that operation, or "" if it was not
+        killed there."""
         self._tracer, self._aim, self._killed_at = Tracer(self), aim, ""
         return self._tracer.run(start), self._killed_at
 

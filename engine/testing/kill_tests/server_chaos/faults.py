@@ -33,16 +33,16 @@ ROTATION_STEPS = 12
 
 
 class ServerFault(Record):
-    """A planned fault, which begins after `writes` acknowledged writes. `victims` has the groups of
-    nodes that it hits.
+    """A planned fault of some nodes, which begins after `writes` acknowledged writes. `victims` has
+    the groups of nodes that it hits.
 
     It lasts until the other nodes have acknowledged `writes` more writes, but at most `seconds`. A
-    partition with several groups of victims rotates: it moves on to the next group as soon as the
-    other nodes acknowledge a write.
+    partition with several groups of victims cuts them off one after another, and moves on as soon
+    as the other nodes acknowledge a write.
 
-    A crash is repeated once for each number in `skips`. The first victim is killed at a file
-    operation that matches `moment`, after that number of matching operations have been skipped. The
-    repetitions end if no such operation comes.
+    For a crash, each number N in `skips` stands for one kill. The first victim may make N file
+    operations of the kind `moment`, such as "sync", and is killed at the next one. The kills end if
+    no such operation comes.
     """
 
     kind: str
@@ -87,11 +87,12 @@ def server_kinds(only: Sequence[str], node_count: int) -> list[str]:
 def fault_round(
     seed: int, number: int, kinds: Sequence[str], nodes: Sequence[str], seconds: float
 ) -> Iterator[ServerFault]:
-    """Yield the faults of round `number`, which include every one of `kinds`.
+    """Yield the faults for one round of a server test. A round has every one of `kinds`, and
+    `number` counts the rounds from 1.
 
-    In round 1, crashes hit the first matching file operations; later rounds skip more of them. The
-    kinds are not shuffled, so that a failure tends to be blamed on the mildest fault that causes
-    it.
+    In round 1, a server is killed at one of the first syncs, writes or other targeted file
+    operations; later rounds let more of them pass. The kinds are not shuffled, so that a failure
+    tends to be blamed on the mildest fault that causes it.
     """
     rng, reach = Random(f"{seed} {number}"), range(min(number * SERIES, SKIPPED_MAX))
     moments = MOMENTS if DISK_KINDS.intersection(kinds) else [ANY_TIME] * len(MOMENTS)

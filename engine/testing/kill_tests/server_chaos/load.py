@@ -70,7 +70,7 @@ class Load:
         self._latencies: deque[int] = deque(maxlen=LATENCIES_KEPT)
         self._step_began = 0
         self._written: defaultdict[str, list[str]] = defaultdict(list)
-        """The keys that each node's clients have written since the current step began."""
+        """The keys that each node's clients have written during the current wait for writes."""
         self._unread: set[str] = set()
         """Keys that the majority side of a partition must still read before `take_over` lets it
         write."""
@@ -245,8 +245,8 @@ class Load:
         missing: Callable[[], int],
         timeout: float,
     ) -> bool:
-        """Send and receive requests until `missing()` is 0, or until a server is killed at a
-        targeted file operation.
+        """Let the clients send requests from `source` until `missing()`, the number of replies that
+        are still needed, is 0. Stop early if a planned kill at a file operation hits a server.
 
         Return False if `missing()` stays the same for `timeout` seconds, and otherwise True.
         """

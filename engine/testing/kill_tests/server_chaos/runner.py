@@ -282,7 +282,7 @@ class ServerRun:
 
     def _hold(self, write_within: Callable[[float], bool]) -> bool:
         """Keep the current fault active until the unaffected nodes acknowledge writes, and return
-        whether they did in time.
+        whether they did in time. `write_within(seconds)` sends the writes and gives that answer.
 
         Waiting for writes means that the test needs to know neither the leader nor the election
         timeout.

@@ -52,8 +52,9 @@ class UserServer(Closeable):
         self._launcher.close()
 
     def start(self, occasion: str, moment: str = "", skipped: int = 0) -> None:
-        """Start the server, and write the `occasion` to its log. `moment` and `skipped` schedule a
-        kill, as for `aim`."""
+        """Start the server, and write `occasion`, the reason for this start, to its log. If
+        `moment` names a kind of file operation, such as "sync", the server is killed at such an
+        operation after `skipped` of them."""
         self.log.begin_section(f"start {occasion}")
         self.exit_code, self.killed_at, self.is_down = None, "", False
         self._send("start", moment, skipped)

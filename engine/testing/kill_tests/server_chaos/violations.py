@@ -153,9 +153,12 @@ def likely_cause(first: WrongKey | None, faults: Sequence[FaultEvent], nodes: in
 def _kind(
     operations: Sequence[Operation], value: object, read: Operation, between: Sequence[FaultEvent]
 ) -> str:
-    """Classify a read that missed a written value. It is a lost write if the value was gone for
-    good, and a stale read if only this read missed it. If the history does not show which, return
-    `LOST_OR_STALE`."""
+    """Classify a `read` that should have returned `value`. `between` has the faults since that
+    value was written.
+
+    Return `STALE_READ` if there was no fault, or if the value was seen again later. Return
+    `LOST_WRITE` if it was gone for good, and `LOST_OR_STALE` if the history does not show which.
+    """
     if not between:
         return STALE_READ
     if not node_of(read):

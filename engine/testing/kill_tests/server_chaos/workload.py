@@ -44,7 +44,7 @@ def label_of(value: bytes) -> str:
 
 
 def value_after(operation: Operation) -> object:
-    """Return the label of the value that a key holds after a successful operation."""
+    """Return the label (such as "v7") of the key's value after a successful operation."""
     if operation.kind == READ:
         return operation.result
     return operation.argument[1] if operation.kind == CAS else operation.argument

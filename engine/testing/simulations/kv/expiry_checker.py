@@ -41,16 +41,16 @@ class ExpiryChecker:
         """Puts that are applied, and whose deadline no entry has reached."""
 
     def on_time(self, time: Nanos) -> None:
-        """Mark the keys as expired whose deadline is reached by `time`, the replicated time of a
-        newly applied entry."""
+        """Mark the keys as expired whose deadline is at or before `time`. That is the reading of
+        the store's clock in a log entry that was just applied."""
         for put in self._pending:
             if put.deadline <= time:
                 put.expired_at = self._cluster.queue.now
         self._pending = [put for put in self._pending if put.expired_at == NEVER]
 
     def on_written(self, value: bytes, time: Nanos) -> None:
-        """Compute the deadline of a put with a TTL, once an entry with the replicated time `time`
-        has written its value."""
+        """Compute the deadline of the put with a TTL that has written `value`. `time` is the
+        reading of the store's clock in that put's log entry."""
         if (put := self.puts.get(value)) is not None:
             put.deadline = time + put.ttl
             self._pending.append(put)

@@ -194,8 +194,8 @@ class StoreInvariantChecker(WriteChecker):
         self._record_changes(state_machine)
 
     def on_answered(self, body: bytes, answer_frames: list[bytes]) -> None:
-        """Check that each repeated request in an entry gets the same answer as the first time
-        (invariant 10)."""
+        """Check that each retried request in the log entry `body` gets the same answer as the first
+        time (invariant 10). `answer_frames` are the encoded answers to the entry's requests."""
         entry = unpack_entry(body)
         for frame, answer_frame in zip(entry.frames if entry else (), answer_frames, strict=True):
             if not answer_frame:  # the store was not yet at the format level of the operation
@@ -220,7 +220,8 @@ class StoreInvariantChecker(WriteChecker):
             )
 
     def _record_changes(self, state_machine: KvStateMachine) -> None:
-        """Record the new changes from the state machine's event history."""
+        """Copy the changes of keys that this checker has not seen yet from a replica's state
+        machine. Reads and watches are later compared with them."""
         new_events = []
         for event in reversed(state_machine.history.events):
             if event[0] <= self.revision:
@@ -246,7 +247,8 @@ class StoreInvariantChecker(WriteChecker):
             raise InvariantViolation(f"6: revision {self.revision} ends with {new_events[0]}")
 
     def key_at(self, key: bytes, revision: int) -> KeyRecord | None:
-        """Return the record of a key at a revision."""
+        """Return the value and metadata that a key had at a revision, or None if it did not exist
+        then."""
         revisions, records = self._key_history.get(key, ([0], [None]))
         return records[bisect_right(revisions, revision) - 1]
 
@@ -260,8 +262,8 @@ class StoreInvariantChecker(WriteChecker):
     def check_revision(
         self, client: str, response: tuple[Any, ...], min_revision: int, *, local: bool
     ) -> None:
-        """Check that the revision in a response exists and, unless the read was local, is at least
-        `min_revision` (invariant 2)."""
+        """Check that the revision in a response has already been applied (invariant 2). It must
+        also be at least `min_revision`, except for a `local` read, which may be stale."""
         if response[0] not in (OK, COMPARE_FAILED, NOT_FOUND):
             return
         revision = response[1]
@@ -307,12 +309,14 @@ class StoreInvariantChecker(WriteChecker):
     # --- watchers --------------------------------------------------------------------------------
 
     def event_index_after(self, revision: int) -> int:
-        """Return the index of the first change after a revision."""
+        """Return the position of the first change after `revision` in `events`, the list of all
+        changes of keys."""
         return bisect_right(self.events, revision, key=lambda event: event.revision)
 
     def next_matching_event(self, index: int, start: bytes, end: bytes | None) -> int:
-        """Return the index of the first change from `index` on whose key is in a range, or the
-        number of all changes if there is none."""
+        """Search `events`, the list of all changes of keys, from `index` on for a key in the range
+        from `start` to `end`. Return the position of the first such change, or the length of the
+        list if there is none."""
         while index < len(self.events) and not matches(self.events[index].key, start, end):
             index += 1
         return index
@@ -352,7 +356,8 @@ class StoreInvariantChecker(WriteChecker):
         self._check_lease(number, lease, lease.renewed_at)
 
     def _check_lease(self, number: int, lease: ExpectedLease, requested_at: Nanos) -> None:
-        """Check that the lease did not expire early, allowing for the fastest clock."""
+        """Check that a lease that was not revoked has lasted for its TTL after `requested_at`, as
+        measured by the fastest clock in the cluster."""
         shown, passed = self.fastest_clock_rate
         earliest_end = requested_at + lease.ttl * passed // shown
         is_early = lease.ended_at is not None and lease.ended_at < earliest_end

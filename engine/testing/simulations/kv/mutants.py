@@ -122,7 +122,7 @@ def leader_reads_without_read_index(original: Any, self: KvRequestHandler, batch
 
 @MUTANTS.patch(ReadProbes, "result")
 def probe_without_quorum(original: Any, self: ReadProbes) -> Any:
-    """Confirm a round of read probes without waiting for replies."""
+    """Let a leader serve reads without waiting for its followers to confirm that it still leads."""
     self._answered += sorted(self._unanswered)
     return original(self)
 
@@ -202,7 +202,8 @@ def lease_expires_by_local_clock(
 
 @MUTANTS.patch(KvRequestHandler, "replicated_time")
 def new_leader_advances_time(original: Any, self: KvRequestHandler, now: Nanos) -> Any:
-    """Let a new leader add its whole clock reading to the replicated time."""
+    """Let a new leader advance the store's clock, by which leases expire, by the whole reading of
+    its own clock instead of the time since its election."""
     result = original(self, now)
     term, started_at, _ = self._time_base
     self._time_base = term, started_at, 0
@@ -233,7 +234,7 @@ def snapshot_without_lease_deadlines(original: Any, self: LeaseTable, leases: An
 
 @MUTANTS.patch(KvStateMachine, "next_deadline")
 def lease_expires_only_with_next_entry(*_: object) -> None:
-    """Expire leases only when another entry is applied."""
+    """Let an overdue lease live on until some other request adds an entry to the log."""
 
 
 @MUTANTS.patch(StoreState, "is_expired")
@@ -293,7 +294,7 @@ def snapshot_with_later_keys(original: Any, self: SnapshotIterator, key: bytes, 
 
 @MUTANTS.patch(KvStateMachine, "restore")
 def snapshot_without_time(original: Any, self: KvStateMachine, chunks: Any) -> None:
-    """Omit the replicated time from snapshots."""
+    """Do not restore the store's clock, by which leases expire, from a snapshot."""
     time = self.time
     original(self, chunks)
     self.time = time

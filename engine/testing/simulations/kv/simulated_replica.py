@@ -171,10 +171,11 @@ class CheckedRequestHandler(KvRequestHandler):
         return super().start_read_round()
 
     def on_reads_probed(self, read: ReadState, now: Nanos) -> None:
-        """Check that a quorum has replied to the read probe, and then serve the reads.
+        """Check that a quorum has confirmed this replica's leadership, and then serve the reads
+        that waited for that.
 
         The quorum is checked directly because a missing one rarely causes a stale read: a deposed
-        leader seldom probes.
+        leader seldom asks for such a confirmation.
         """
         node = self._node
         if len(node.probe_replies) < self._replies_needed:
@@ -215,7 +216,8 @@ class KvNode(SimulatedNode):
     handler: CheckedRequestHandler
     handler_class: Callable[[Any], Any] = CheckedRequestHandler
     probe_replies: frozenset[int] = frozenset()
-    """Members that have replied to the last read probe."""
+    """Members that have replied when this leader last asked them to confirm its leadership for a
+    read."""
     _last_probe = (0, 0)
 
     def make_server(self, raft: Raft, store: SnapshotStore, limits: ServerLimits) -> RaftServer:
@@ -257,7 +259,8 @@ class KvNode(SimulatedNode):
             count_if(self.cluster.counters, "snapshots overtaken", self.server.taker.take_now())
 
     def on_snapshot_loaded(self, previous: int, index: int) -> None:
-        """Check a snapshot that was installed, or found at startup."""
+        """Check that a loaded snapshot has the state that other replicas had after the entry
+        `index`. It must not be older than `previous`, the last entry that this node had applied."""
         checker = self.cluster.checker
         digest = checker.applied_log[index][2] if index < len(checker.applied_log) else -1
         checker.on_snapshot_loaded(self, previous, index, digest)
@@ -271,5 +274,6 @@ class KvNode(SimulatedNode):
                 machine.check()
 
     def on_quarantine(self, reason: str) -> None:
-        """Report a quarantined replica as a violation."""
+        """Raise InvariantViolation when a replica finds its data corrupt and stops for good, which
+        must never happen in the simulation."""
         raise InvariantViolation(f"{self.name} is quarantined: {reason}")

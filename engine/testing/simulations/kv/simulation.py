@@ -183,10 +183,11 @@ class KvCluster(CheckedCluster, StoreNetwork):
         self.queue.schedule(pause, self.heal)
 
     def _split_with_leader(self) -> None:
-        """Run one of two scripted partitions that random faults rarely produce. In both, one client
-        reaches only the leader, and the leader is cut off from its followers.
+        """Cut the leader off from its followers while one client reaches only the leader, and let
+        that client send a write or a read. Random faults rarely produce this situation.
 
-        The cluster has settled before, and must settle again afterwards.
+        Call it only when the cluster has recovered from all faults. It must recover again
+        afterwards.
         """
         leader, (near, far, *_) = self.leader(), self.clients
         if leader is None:

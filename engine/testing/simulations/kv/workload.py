@@ -395,7 +395,7 @@ class SimulatedWatcher:
             self.position = self.cluster.store_checker.event_index_after(revision)
 
     def _check_event(self, event: WatchEvent) -> None:
-        """Check that this is the next event of the range."""
+        """Check that a received event is the store's next change of a watched key."""
         checker, counters = self.cluster.store_checker, self.cluster.counters
         counters["watched"] += 1
         assert self.watch is not None

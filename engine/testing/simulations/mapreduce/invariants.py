@@ -77,7 +77,8 @@ class InvariantChecker:
         require(len(records) >= self._durable_count, "the journal has lost durable records")
 
     def on_synced(self, records: list[object]) -> None:
-        """Mark these records as durable. They are all records of the journal up to the sync."""
+        """Note that the job's journal has been synced. `records` are all its records from the
+        beginning, which are now durable."""
         for record in records[self._durable_count :]:
             self.durable.apply(record)
         self._durable_count = max(self._durable_count, len(records))

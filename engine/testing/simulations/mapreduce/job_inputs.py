@@ -104,7 +104,8 @@ class JobInputs:
 
 
 def notes_of(task: int, records: Records) -> list[InputNote]:
-    """Return the notes that a worker reports after reading a split."""
+    """Return the remarks on the input that a worker reports after reading a split: one if the split
+    contains `NOTED_WORD`, and otherwise none."""
     return [InputNote("word", f"split-{task}", 1)] if NOTED_WORD in records.values() else []
 
 

@@ -101,8 +101,8 @@ def refused_report_deletes_file(original: Any, self: Scheduler, *report: Any) ->
 
 @MUTANTS.patch(AttemptTable, "revoke")
 def lost_task(_: object, self: AttemptTable, worker: WorkerState) -> None:
-    """When a worker is lost, reassign only the splits that it was reading, and not those that it
-    had read without committing their output."""
+    """When a worker is lost, reassign only the tasks that it was running, and not the splits that
+    it had read without committing their output."""
     for number in list(worker.in_flight):
         self.fail(worker, number, "lost")
     for number in list(worker.uncommitted):
@@ -154,7 +154,7 @@ def dropped_run_forgotten(_: object, self: Scheduler, number: int, text: str) ->
 
 @MUTANTS.patch(Scheduler, "_write_journal")
 def skipped_keys_forgotten(original: Any, self: Scheduler, record: object) -> Any:
-    """Omit the skipped keys of an output from the journal."""
+    """Do not record in the journal which keys were skipped because `reduce` failed on them."""
     return self._outbox.ticket if isinstance(record, KeysSkipped) else original(self, record)
 
 
@@ -261,8 +261,8 @@ def empty_splits_forgotten(
 
 @MUTANTS.patch(AttemptTable, "complete_decoding")
 def copied_chunk_buffered(original: Any, *arguments: Any) -> bool:
-    """Put a decoded chunk into the buffer even if a backup copy of its task is already reading
-    it."""
+    """Keep a decoded chunk of a stream for another worker to map, even if a backup copy of its task
+    is already reading it."""
     original(*arguments)
     return True
 
@@ -306,7 +306,8 @@ def dead_reader_awaited(original: Any, self: StreamRouter, usable: list[WorkerSt
 def waiting_worker_never_commits(
     original: Any, self: Dispatcher, usable: list[WorkerState]
 ) -> None:
-    """Let the lease of a worker expire while it waits for chunks."""
+    """Never ask a worker that waits for more input to commit its map output, so that its lease on
+    those tasks expires."""
     original(self, [one for one in usable if one.contested or not self._attempts.free_splits.size])
 
 

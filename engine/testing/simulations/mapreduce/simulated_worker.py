@@ -73,7 +73,8 @@ class Cursor:
         return (self._words, has_ended) if has_ended or self._number == task.end else None
 
     def advance(self, task: Map) -> None:
-        """Decode the next chunk, and skip it if it is before the split."""
+        """Decode the stream's next chunk. Keep its words only if it belongs to the task's split,
+        and not to an earlier one."""
         self._on_decoded(self._path, self._number)
         if self._number >= task.start:
             self._words += self._inputs.chunks[self._path][self._number]

@@ -217,8 +217,8 @@ class MapReduceCluster(CoordinatorHost):
         return records
 
     def kill(self, process: Process) -> None:
-        """Crash the coordinator at a crash point, sometimes by a power loss of the whole
-        computer."""
+        """Crash the coordinator. In seeds with power losses, sometimes cut the power of the whole
+        computer instead."""
         if self.plan["power"] and self.queue.chance(0.3):
             self._lose_power()
         else:
@@ -283,8 +283,9 @@ class MapReduceCluster(CoordinatorHost):
             self.queue.schedule(1, worker.exit, -9)
 
     def probe_workers(self, nodes: list[int]) -> tuple[Activity, ...]:
-        """Return the activity of these workers. Workers that joined by themselves are included only
-        in seeds that starve a worker of CPU time."""
+        """Return the process state and times of these workers, by which the scheduler recognises
+        stalled ones. Workers that the coordinator did not start itself are included only in seeds
+        that starve a worker of CPU time."""
         workers = [self.workers[node] for node in nodes if node in self.workers]
         return tuple(one.activity() for one in workers if one.supervised or self.plan["crawl"])
 

@@ -139,7 +139,8 @@ class InvariantChecker:
     # --- disk ------------------------------------------------------------------------------------
 
     def on_write(self, node: SimulatedNode, records: list[LogWrite]) -> None:
-        """Record that a group of writes has begun."""
+        """Note that a node has begun to write these log records, which are not durable until they
+        are synced."""
         disk = self.disk(node.member_id)
         ticket = disk.pending[-1][0] + 1 if disk.pending else node.raft.write_ticket
         disk.pending.append((ticket, records))
@@ -166,8 +167,9 @@ class InvariantChecker:
         return log.base < base.last and log.term_at(base.last) != base.term
 
     def _check_applied_kept(self, node: SimulatedNode, record: Append, replaced_from: int) -> None:
-        """Check invariant 5: an applied entry is not replaced, unless the same group of writes
-        restores it."""
+        """Check that an append does not overwrite a committed and applied entry with one of another
+        term (invariant 5). Entries from the index `replaced_from` on are exempt, because a later
+        record of the same write replaces them again."""
         applied = self.applied_log
         for index, entry in enumerate(record.entries, record.first):
             if index >= min(replaced_from, node.raft.commit_index + 1, len(applied)):
@@ -224,8 +226,9 @@ class InvariantChecker:
             self.cluster.counters["repaired"] += 1
 
     def on_recovered(self, node: SimulatedNode, recovered: RecoveredLog) -> None:
-        """Check the log found at startup: all durable records, possibly followed by some of those
-        being written, in order. A damaged log must report its loss."""
+        """Check the log that a restarted node has read from its disk. It must have all synced
+        records, possibly followed by the first of those that were still being written. If the disk
+        was damaged, the node must know that entries may be missing."""
         for finding in node.log.findings:
             self.cluster.counters["damage found" if finding.damage else "torn"] += 1
         disk = self.disk(node.member_id)
@@ -308,7 +311,8 @@ class InvariantChecker:
     # --- nodes -----------------------------------------------------------------------------------
 
     def check_node(self, node: SimulatedNode) -> None:
-        """Check a node after its loop iteration."""
+        """Check Raft's invariants for a node that has just become leader or advanced its commit
+        index. Call it after each of the node's loop iterations."""
         raft = node.raft
         if type(raft.role) is Leader and self.leaders.get(raft.term) != node.member_id:
             self._check_leader(node)
@@ -328,8 +332,8 @@ class InvariantChecker:
             raise InvariantViolation(f"4: {node} is leader without committed entry {index}")
 
     def _check_commit(self, node: SimulatedNode) -> None:
-        """Check invariant 6: the entry is on the disks of a quorum of the configuration that
-        commits it."""
+        """Record a node's new commit index. If the node is a leader and the first to commit that
+        entry, check that the entry is on the disks of a quorum (invariant 6)."""
         raft = node.raft
         node.checked_commit = index = raft.commit_index
         if index <= self.commit_index:
@@ -391,7 +395,8 @@ class InvariantChecker:
 def _split_entries(
     records: Iterable[Append | HardState | SnapshotMarker],
 ) -> Iterator[Append | HardState | SnapshotMarker]:
-    """Split records into single entries, as the log writes them: any prefix may survive."""
+    """Yield the log records, with each append of several entries split into one append per entry. A
+    crash may leave any prefix of the result on the disk."""
     for record in records:
         if isinstance(record, Append):
             for index, entry in enumerate(record.entries, record.first):

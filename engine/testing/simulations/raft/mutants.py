@@ -133,7 +133,7 @@ def no_previous_term_check(_: object, self: Follower, request: AppendEntries) ->
 
 @MUTANTS.patch(Follower, "_new_commit_index")
 def commit_past_matched(_: object, self: Follower, request: AppendEntries, verified: int) -> int:
-    """Advance the commit index to the end of the log, past the verified entries."""
+    """Let a follower commit entries of its log that it has not yet matched against the leader's."""
     return min(request.commit, self.raft.log.last)
 
 
@@ -145,7 +145,8 @@ def leader_counts_itself_unsynced(original: Any, self: Leader, member: int) -> A
 
 @MUTANTS.patch(Progress, "probe")
 def next_index_underflows(_: object, self: Progress, first: int) -> None:
-    """Decrement the next index below its lower bound."""
+    """Let the leader move a follower's next index one entry too far back, so that it can fall below
+    its lower bound."""
     self.state, self.next, self.paused = "probe", first - 1, False
     self.in_flight.clear()
 

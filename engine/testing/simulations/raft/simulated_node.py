@@ -211,11 +211,11 @@ class SimulatedNode(Process):
                 self.cluster.send(self, send.link, send.message)
 
     def _delivers_chunk(self, send: Send) -> bool:
-        """Return whether to send a snapshot chunk now.
+        """Inject the faults for a snapshot chunk, and return False if the chunk is to be dropped.
 
-        During the fault period some chunks are sent again much later. After it, when nothing else
-        is lost, some chunks are dropped: the leader must resend them even if it sends other
-        messages meanwhile.
+        While the other faults last, no chunk is dropped here, but some are sent a second time much
+        later. Afterwards some are dropped, to test that the leader resends them even if it sends
+        other messages meanwhile.
         """
         queue, faults_ended = self.cluster.queue, self.cluster.faults_ended
         selected = queue.chance(self.cluster.plan["duplicate_chunks"])

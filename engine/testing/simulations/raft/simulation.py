@@ -153,7 +153,8 @@ class RaftCluster(NodeGroup):
             self.queue.schedule(pause, self.fault_schedule.hit_new_leader, node)
 
     def on_commit(self, node: SimulatedNode) -> None:
-        """End the leadership now if it was planned to end at the first commit."""
+        """Schedule a fault for the leader `node`, which has just committed an entry, if it was
+        planned to be deposed after its first commit."""
         if node.leadership_end == "commit":
             node.leadership_end = "applied"
             self.queue.schedule(1, self.fault_schedule.hit_new_leader, node)

@@ -128,8 +128,8 @@ class Consumer:
             self.submit(operation, self._queue.rng.choice(GROUPS))
 
     def submit(self, operation: str, group: str) -> None:
-        """Send a command to a group. `operation` is a template like those in `OPERATIONS`, whose
-        lower-case words are filled in."""
+        """Send a Redis stream command for the consumer group `group`. `operation` is the command's
+        template, whose lower-case words are replaced by real arguments."""
         self._group, self._has_failed = group, False
         self.words = tuple([word for one in operation.split() for word in self._expand(one)])
         self._queue.log(self.name, "requests", self.words)

@@ -31,7 +31,8 @@ def effects_without_guards(original: Any, self: Batch, **options: Any) -> Any:
 
 @MUTANTS.patch(Batch, "effects")
 def effects_without_sessions(original: Any, self: Batch, **options: Any) -> Any:
-    """Leave the replies out of the log, so that a retried request is executed again."""
+    """Do not store the replies to Redis commands in the log, so that a retried command is executed
+    again."""
     *before, _, messages, growth = original(self, **options)
     return *before, (), messages, growth
 
@@ -61,15 +62,15 @@ def feed_skips_messages(original: Any, self: Feeds, request: Request, applied_in
 
 @MUTANTS.patch(Unconfirmed, "sweep")
 def silent_gateway_keeps_element(*_: object) -> dict[bytes, int]:
-    """Never put back a popped element whose gateway has gone silent, but only those that a gateway
-    reports as undelivered."""
+    """Lose an element that was popped from a list if the gateway that should pass it to the client
+    goes silent. Only elements that a gateway reports as undelivered are put back."""
     return {}
 
 
 @MUTANTS.patch(Unconfirmed, "__init__")
 def new_leader_forgets_deliveries(original: Any, self: Unconfirmed, machine: Any) -> None:
-    """Track unconfirmed deliveries only for the pops that this leader has answered, not for those
-    of earlier leaders."""
+    """Let a new leader ignore the elements that earlier leaders popped from lists, so that it never
+    puts back one that did not reach its client."""
     original(self, machine)
     self._sweeps.clear()
 

@@ -97,7 +97,8 @@ class SimulatedGateway:
         self.process = group.start(name, "client", self)
 
     def call(self, action: Callable[[], None]) -> None:
-        """Run an action that uses `store` in the next loop iteration."""
+        """Run `action` in the gateway's next loop iteration, where it may send requests to the
+        store."""
         self._actions.append(action)
         self.process.wake()
 
@@ -163,8 +164,9 @@ def _observe(original: Any, pipeline: Pipeline, job: Job, result: Result) -> Any
 
 
 def _on_batch(owners: list[Any], calls: list[Any], truncated: list[Any], error: bytes) -> None:
-    """Pass each response in a batch of Redis commands, or else `error`, to its receiver.
-    `truncated` is ignored, because no response in the simulation is that long."""
+    """Pass the store's responses to the Redis commands that wait for them. `calls` has (receiver,
+    response) pairs, and a receiver without a response gets `error`. `truncated` is ignored, because
+    the simulation's responses are too short to be cut off."""
     for receiver, response in calls:
         if response is None:
             receiver.on_error(EncodedReply(error))

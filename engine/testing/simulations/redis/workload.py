@@ -219,8 +219,9 @@ class RedisTraffic:
         self._complete(client, "jobs", "LPOP a", wait_until)
 
     def _pop_in_settled_store(self, client: RedisClient, wait_until: Wait) -> None:
-        """Pop one element for a client that stalls and one for a client that reads its reply. In a
-        seed without faults, check that the second element is not put back."""
+        """Push and pop two elements. The client never reads the first reply, but reads the second.
+        In a seed without faults, check that the store does not put the second element back into its
+        list."""
         for behaviour in STALLS, READS_REPLY:
             self._complete(client, "jobs", "RPUSH a token", wait_until)
             self._complete(client, "jobs", "LPOP a", wait_until, behaviour)
@@ -238,7 +239,8 @@ class RedisTraffic:
         wait_until: Wait,
         behaviour: int = READS_REPLY,
     ) -> None:
-        """Run an operation until it has a reply; the first attempt may find its session expired."""
+        """Let a client run an operation, and wait for its reply. Retry once, because the client's
+        session may have expired, and raise InvariantViolation if that fails too."""
         for _ in range(2):
             client.submit(tag, operation, 2 * POLL_INTERVAL, behaviour)
             wait_until(f"{operation} has its reply", self._all_idle)
@@ -300,7 +302,9 @@ class RedisClient:
     def submit(
         self, tag: str, operation: str, pause: Nanos = 0, behaviour: int = READS_REPLY
     ) -> None:
-        """Send one of `OPERATIONS`. A script pauses this long after each command."""
+        """Send `operation`, a template from `OPERATIONS`, for the keys with this hash tag. A script
+        waits for `pause` after each of its commands. For a pop, `behaviour` says whether the client
+        reads the reply, disconnects or stalls."""
         text = operation.removeprefix("plain ").removeprefix("script ")
         self.commands = tuple(
             tuple([word for one in command.split() for word in self._expand(tag, one)])

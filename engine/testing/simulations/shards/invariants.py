@@ -76,8 +76,12 @@ class ShardInvariantChecker(WriteChecker):
     def on_applied(
         self, name: str, group: int, index: int, store: KvStateMachine, state: GroupState | None
     ) -> None:
-        """Check the state of a replica after an entry. `state` is None before the store of the
-        group is sharded."""
+        """Check the replica `name` after it has applied the log entry `index`. If another replica
+        of its group has applied that entry already, their states must be equal. Otherwise record
+        the changes, and check that the group serves only shards that it may.
+
+        `state` is None while the group is still a plain, unsharded store.
+        """
         actual = fingerprint(store, state)
         known = self._fingerprints.setdefault(group, [()])
         if index < len(known):

@@ -165,8 +165,8 @@ def foreign_group_answers(original: Any, state: GroupState, message: object) -> 
 
 @MUTANTS.patch(ShardRequestHandler, "read_snapshot")
 def snapshot_without_identities(original: Any, *arguments: Any) -> Any:
-    """Forget the group's identity and its copy of the controller's registry when a snapshot is
-    loaded."""
+    """When a snapshot is loaded, forget the group's own identity, and its list of the groups that
+    the controller has admitted."""
     state = original(*arguments)
     state.identity, state.registry = "", None
     return state
@@ -177,7 +177,8 @@ def snapshot_without_identities(original: Any, *arguments: Any) -> Any:
 
 @MUTANTS.patch(GroupState, "_gain")
 def called_off_after_handover(original: Any, self: GroupState, shard: int, since: int) -> None:
-    """Serve the frozen copy of a shard as soon as its move is called off."""
+    """Let a shard's old owner serve its outdated copy as soon as the move is cancelled, although
+    the new owner may already serve the shard."""
     if shard in self.frozen:
         self._serve(shard, self.frozen[shard].machine, since)
     else:
@@ -203,14 +204,16 @@ def fetch_waits_for_stopped_group(original: Any, self: ShardFetch) -> None:
 
 @MUTANTS.patch(GroupState, "takeover_state")
 def deleted_before_stored(original: Any, *arguments: Any) -> Any:
-    """Report a shard as taken over while it is still being copied."""
+    """Tell a shard's old owner that the move is complete while the shard is still being copied, so
+    that it deletes its data too early."""
     state = original(*arguments)
     return TAKEN_OVER if state == PENDING else state
 
 
 @MUTANTS.patch(GroupState, "takeover_state")
 def resumed_while_copied(original: Any, *arguments: Any) -> Any:
-    """Report a move as abandoned while the shard is still being copied."""
+    """Tell a shard's old owner that the move was abandoned while the shard is still being copied,
+    so that it serves the shard again."""
     state = original(*arguments)
     return ABANDONED if state == PENDING else state
 
@@ -232,7 +235,8 @@ def late_install(original: Any, self: GroupState, command: LoadShard) -> None:
 
 @MUTANTS.patch(ShardMover, "step", "late_install")
 def _repeat_last_part(original: Any, self: ShardMover, now: Nanos) -> Any:
-    """Append the last part of a copy a second time, some time later."""
+    """When a group receives a shard, append the last part of the shard's data to its log a second
+    time, some time later."""
     late: list[tuple[Nanos, LoadShard]] = vars(self).setdefault("late", [])
     commands = original(self, now)
     if late and now >= late[0][0]:
@@ -255,7 +259,8 @@ def last_entries_not_copied(original: Any, self: ShardCopy, size: int) -> Any:
 
 @MUTANTS.patch(GroupState, "_load", "last_entries_not_copied")
 def _digest_ignored(original: Any, self: GroupState, command: LoadShard) -> None:
-    """Serve an arrived shard without comparing digests."""
+    """Serve a shard that was copied from another group without comparing its checksum with that of
+    the original."""
     arriving = self.arriving.get(command.shard)
     if command.digest is not None and arriving is not None and arriving.since == command.since:
         original(self, command._replace(digest=None))
@@ -346,7 +351,8 @@ def snapshot_without_frozen_shards(original: Any, self: ShardRequestHandler) -> 
 def snapshot_without_shard_time(
     original: Any, self: GroupState, shard: int, machine: KvStateMachine, offset: int
 ) -> None:
-    """Compute the time of each shard anew when a snapshot is loaded."""
+    """When a snapshot is loaded, compute the offset between each shard's clock and its group's
+    anew, instead of using the saved one."""
     original(self, shard, machine, machine.time - self.time)
 
 

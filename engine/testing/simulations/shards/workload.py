@@ -265,7 +265,8 @@ class ShardWatcher:
             self.process.wake()
 
     def _check_event(self, event: WatchEvent) -> None:
-        """Check that this is the next event of its shard."""
+        """Check that a received event is the next change that the store has made in the shard of
+        the event's key."""
         self.cluster.counters["watched"] += 1
         shard = shard_of(event.key, len(self.positions))
         events, position = self.cluster.invariants.shards[shard].events, self.positions[shard]
