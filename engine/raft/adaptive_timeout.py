@@ -43,7 +43,9 @@ class AdaptiveTimeout:
             self._max_delay, self._max_delay_at = late, now
 
     def extend(self, timeout: Nanos, now: Nanos, sync_time: Nanos) -> Nanos:
-        """Return the timeout, extended by the measured delays and the duration of a disk sync."""
+        """Return the election timeout `timeout`, lengthened if this member has recently seen
+        delays. The extension depends on the largest measured message delay or on `sync_time`, the
+        duration of a disk sync, whichever is longer."""
         late = max(self._decayed_max_delay(now), min(sync_time, self._delay_cap))
         least = self._timeouts.election_min
         return timeout * max(least, self._timeouts.heartbeat + SAFETY * late) // least

@@ -39,9 +39,9 @@ class DeferredReplication:
         heartbeats that confirm reads, without delay."""
 
     def choose_quorum(self, is_preferred: Callable[[int], bool] = lambda _: False) -> None:
-        """Choose `first_quorum`: as few followers as a quorum needs, if possible ones for which
-        `is_preferred` is true. The preferred followers also move to the front of the leader's
-        progress table."""
+        """Choose the followers that receive new entries without delay (`first_quorum`): as few as a
+        quorum needs, and if possible ones for which `is_preferred` is true. The preferred followers
+        also move to the front of `Leader.progress`."""
         leader, raft = self._leader, self._leader.raft
         order = sorted(leader.progress, key=is_preferred, reverse=True)
         chosen = {raft.node_id, *order}
@@ -53,8 +53,8 @@ class DeferredReplication:
 
     def defers(self, progress: Progress) -> bool:
         """Return whether new entries should be held back from a follower for now, and record until
-        when. Call it only for a follower that is ready to receive entries and is not in
-        `first_quorum`."""
+        when. Call it only for a follower that is ready to receive entries and is not among those
+        that always get them without delay (`first_quorum`)."""
         raft = self._leader.raft
         until = progress.deferred_until or raft.now + raft.config.replication_delay
         defers = (

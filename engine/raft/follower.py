@@ -58,8 +58,9 @@ class Follower(Role):
         self.leader_busy_at: Nanos = 0
         self._active_at: Nanos = raft.now
         self._idle_reply: Send | None = None
-        """Copy of the last reply to the leader without its `IDLE` hint; None if that reply had no
-        such hint. Sending the copy ends the leader's long pause between heartbeats."""
+        """Message that ends the leader's long pause between heartbeats: a copy of this follower's
+        last reply, without the `IDLE` hint that allowed the pause. None if that reply had no such
+        hint."""
 
     def receive(self, link: Link, message: Message) -> None:
         if type(message) is AppendEntries:
@@ -177,8 +178,8 @@ class Follower(Role):
         raft.send_when_state_is_synced(link, reply)
 
     def _skip_compacted(self, request: AppendEntries) -> AppendEntries:
-        """Skip entries that are covered by a snapshot: they are committed, so they match the
-        leader's log."""
+        """Return a copy of `request` without the entries that this member's snapshot already
+        covers. They need no check, since they are committed and so match the leader's log."""
         log = self.raft.log
         skipped = log.base - request.previous
         if skipped > len(request.entries):
@@ -196,7 +197,8 @@ class Follower(Role):
         return self.raft.log.term(request.previous) == request.previous_term
 
     def _matching_count(self, previous: int, entries: tuple[Entry, ...]) -> int:
-        """Return the number of leading entries that the log already has."""
+        """Return how many of `entries`, counted from the first, the log already has. They follow
+        the index `previous`."""
         log = self.raft.log
         for count, entry in enumerate(entries):
             if log.term(previous + 1 + count) != entry.term:

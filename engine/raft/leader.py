@@ -166,9 +166,10 @@ class Leader(Role):
         """Set `is_blocked` if the followers' full disks keep the last entry from being committed.
 
         If even the first entry of this term cannot be committed, the leader cannot serve reads
-        either. When the full followers form a quorum, the leader asks one of them to start an
-        election: as leader, that follower replaces the entries that do not fit, and can serve
-        reads. Otherwise no member could do better, so waiting reads are refused with `DISKS_FULL`.
+        either. If the followers with full disks then form a quorum, the leader asks one of them to
+        start an election: as leader, that follower replaces the entries that do not fit, and can
+        serve reads. If they form no quorum, another leader would not help, so waiting reads are
+        refused with `DISKS_FULL`.
         """
         raft, has_quorum = self.raft, self.raft.membership.has_quorum
         stuck = [one for one in self.progress if self._is_stuck(one) and self.is_alive(one)]
@@ -211,13 +212,14 @@ class Leader(Role):
         return max(candidates, default=(0, 0))[1]
 
     def on_disk_space_changed(self) -> None:
-        """Transfer leadership to another member when the disk is full."""
+        """If this leader's disk has become full, start to transfer leadership to the most
+        up-to-date voter that has space, unless a transfer is already under way."""
         if self.raft.disk_full and not self.transfer_target:
             self._start_transfer(self._most_up_to_date_voter())
 
     def _start_transfer(self, target: int) -> None:
-        """Stop accepting proposals, and let this voter start an election once it has the whole
-        log."""
+        """Begin to transfer leadership to the voter `target`, which is asked to start an election
+        once it has the whole log. Proposals are refused during the transfer."""
         self.transfer_target, self._timeout_now_sent = target, False
         self._offered_index = 0  # no entries are deferred during a transfer
         self._transfer_deadline = self.raft.now + self.raft.config.timeouts.election_max
@@ -450,8 +452,10 @@ class Leader(Role):
         return wake_at
 
     def _catch_up(self, member: int, progress: Progress) -> Nanos:
-        """Send a probe or a snapshot chunk to a follower that lags behind, if one is due. Return
-        the time at which to resend an unanswered chunk; `NEVER` while probing."""
+        """Send the next message to a follower that lags behind, if one is due. That is a probe (an
+        `AppendEntries` that looks for the point where the two logs diverge), or a snapshot chunk if
+        the entries that the follower needs are compacted. Return the time at which to resend an
+        unanswered chunk; `NEVER` while probing."""
         raft = self.raft
         heartbeat = raft.heartbeat
         if progress.state != SNAPSHOT and progress.next <= raft.log.base:
@@ -466,8 +470,9 @@ class Leader(Role):
         return progress.chunk_retry_at(heartbeat)
 
     def _stream(self, member: int, progress: Progress) -> None:
-        """Send a follower its new entries, as far as flow control allows, unless they are
-        deferred."""
+        """Send a follower the entries that it has not been sent yet. Stop early if too many
+        messages to it are unanswered, if its disk is full, or if `DeferredReplication` holds the
+        entries back."""
         raft, in_flight = self.raft, progress.in_flight
         while progress.next <= raft.log.last:
             if progress.disk_full and raft.log.last_without_body(progress.next) < progress.next:
@@ -481,8 +486,8 @@ class Leader(Role):
             self._send_entries(member, progress)
 
     def _send_entries(self, member: int, progress: Progress) -> None:
-        """Send a follower one message with the entries from `progress.next` on. A probe may contain
-        no entries."""
+        """Send a follower one message with the entries from `progress.next` on. While the leader
+        searches for the point where the two logs diverge, the message may have no entries."""
         raft, previous = self.raft, progress.next - 1
         if progress.disk_full:  # a full disk still accepts entries without data
             last = raft.log.last_without_body(progress.next)

@@ -69,7 +69,8 @@ class LogView:
         self.base, self.base_term = index, term
 
     def reset(self, index: int, term: int) -> None:
-        """Remove all entries, and continue after a snapshot."""
+        """Remove all entries, and continue the log after a snapshot whose last entry has this
+        `index` and `term`."""
         self.base, self.base_term, self.last = index, term, index
         self.terms, self.sizes = [], []
 
@@ -85,8 +86,9 @@ class LogView:
         return self.base + bisect_right(self.terms, term, 0, upto)
 
     def batch_end(self, first: int, entries: int, size: int) -> int:
-        """Return the last index of a message that starts with entry `first`, within the limits on
-        the number of entries and their total size. A single entry always fits."""
+        """Return the index of the last entry to put into a message that starts with entry `first`.
+        The message gets at most `entries` entries and `size` bytes, but a single entry always fits.
+        """
         if first >= self.last:
             return self.last
         last = min(self.last, first + entries - 1)

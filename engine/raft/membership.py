@@ -171,8 +171,8 @@ class Membership:
         self._apply_latest()
 
     def compact(self, index: int) -> None:
-        """Replace the configurations up to this index, which a snapshot covers, by the last of
-        them."""
+        """Forget the configurations in the log entries up to `index`, which a snapshot now covers.
+        Keep only the one that was in force at `index`."""
         later = [entry for entry in self._history if entry[0] > index]
         self._history = [(0, self.configuration_at(index)), *later]
         self._apply_latest()
@@ -233,7 +233,8 @@ class Membership:
 
     def quorum_index(self, value: Callable[[int], int]) -> int:
         """Return the largest number that a quorum of voters has reached, where `value(member)` is
-        each voter's number, such as its match index. Return 0 if there are no voters."""
+        each voter's number, such as its match index. With three voters at 5, 7 and 9, that is 7.
+        Return 0 if there are no voters."""
         voters, outgoing = self.voters, self.outgoing
         if not voters:
             return 0

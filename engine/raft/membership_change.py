@@ -34,7 +34,8 @@ class MembershipChange:
         """Time at which voters without a response count as dead."""
 
     def start(self, request: ChangeMembers) -> None:
-        """Start a change to these members, or refuse the request with a reason."""
+        """Start changing the group's members to those in `request`, or refuse the request with a
+        reason."""
         raft = self._leader.raft
         reason = self._refusal_reason()
         current = raft.membership.current

@@ -39,7 +39,8 @@ class VoteRequest(Record):
     """Last index of the sender's log."""
     pre: bool
     transfer: bool
-    """True if the leader started this election; followers then skip the check for a live leader."""
+    """True if the leader has asked the sender to start this election, to transfer leadership to it.
+    Members then consider the request even if they are in contact with a leader."""
 
 
 @register_message(129)
@@ -153,8 +154,9 @@ MESSAGES = frozenset(get_args(Message))
 
 
 class WithEntries(Record):
-    """`AppendEntries` whose entries the server must attach before sending it: those after
-    `message.previous`, up to index `last`. The Raft node does not keep the data of entries."""
+    """`AppendEntries` to which the server must attach the log entries before it sends the message:
+    those after `message.previous`, up to index `last`. The Raft node does not keep the data of
+    entries."""
 
     message: AppendEntries
     last: int
@@ -198,8 +200,9 @@ class ChangeMembers(Record):
 
 
 class TransferLeadership(Record):
-    """Transfer leadership to this member; 0 selects the most up-to-date one. The request is refused
-    if the member cannot lead. Otherwise the transfer is attempted for an election timeout."""
+    """Request to transfer leadership to the member `target`, or with 0 to the most up-to-date
+    voter. The request is refused if the member cannot lead. Otherwise the transfer is attempted for
+    an election timeout."""
 
     context: int
     target: int
@@ -224,8 +227,9 @@ class DiskSpace(Record):
 
     available: bool
     entries_fit: bool = False
-    """True if the entries that arrive with this event still fit, although no space is available
-    for further ones."""
+    """True if the node may still append the entries that the leader has just sent, although
+    `available` is False. The server has reserved space for them, and passes their messages to the
+    node right after this event."""
 
 
 class LeaderMissed(Record):

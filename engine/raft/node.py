@@ -287,7 +287,7 @@ class Raft:
         return 2 * timeout if self.disk_full else timeout
 
     def extended_timeout(self, timeout: Nanos) -> Nanos:
-        """Return the timeout, extended by the measured delays of this computer and its network."""
+        """Return `timeout`, lengthened if messages have recently been late or disk syncs slow."""
         return self.adaptive_timeout.extend(timeout, self.now, self.sync_time)
 
     def may_rest(self) -> bool:
@@ -322,7 +322,8 @@ class Raft:
             pending[1] = min(pending[1], first - 1)
 
     def reset_log(self, index: int, term: int, configuration: bytes) -> None:
-        """Discard the whole log, and continue after a snapshot."""
+        """Discard the whole log, and continue it after a snapshot whose last entry has this `index`
+        and `term`. `configuration` is the encoded membership at that entry."""
         assert index > self.commit_index, (index, self.commit_index)
         self.log.reset(index, term)
         self.membership.reset(decode_configuration(configuration))
@@ -335,7 +336,8 @@ class Raft:
         self._writes.append(SnapshotMarker(self.config.group, index, term, configuration))
 
     def restore_snapshot(self, index: int) -> None:
-        """Restore the state machine from the snapshot that ends with this entry."""
+        """Instruct the server to load the state machine from the snapshot that ends with entry
+        `index`, and count all entries up to there as committed and applied."""
         self.commit_index = self.applied_index = max(self.commit_index, index)
         self._applies = (ApplyRange(index, index, True),)
 

@@ -81,13 +81,14 @@ class Progress:
             self.next = index + 1
 
     def silence(self, now: Nanos) -> Nanos:
-        """Return the time since the follower's last response, not counting the time before
-        `quiet_until`, in which no response was expected."""
+        """Return for how long the follower has not responded. Time in which no response was
+        expected (before `quiet_until`) does not count."""
         return now - max(self.last_response_at, self.quiet_until)
 
     def awaits_commit(self) -> bool:
-        """Return whether the leader is streaming entries to the follower, and has sent it entries
-        beyond the last commit index that it sent."""
+        """Return whether the follower has been sent entries, but not yet a commit index that covers
+        them. This is False while the leader is still probing the follower's log or sending it a
+        snapshot."""
         return self.commit_sent < self.next - 1 and self.state == STREAM
 
     def probe(self, first: int) -> None:

@@ -24,12 +24,13 @@ if TYPE_CHECKING:
     from engine.raft.node import Raft
 
 FIRST_ROUND = 1 << 61
-"""Lowest round number that read probes use. The Raft node's own ReadIndex rounds never get this
-high, so replies to the two cannot be confused."""
+"""Lowest round number of read probes, the heartbeats with which the server confirms reads without
+the Raft node. The Raft node's own ReadIndex rounds never get this high, so replies to the two
+cannot be confused."""
 PROBE_TIMEOUT: Nanos = 10 * MILLISECOND
 PROBE_PAUSE: Nanos = SECOND
-"""Time for which the leader stops using probes after a round that asked all followers has timed
-out, as happens on a network with long delays."""
+"""Time for which the leader leaves all reads to the Raft node, after it has sent read probes to all
+followers and no quorum has replied in time. That happens on a network with long delays."""
 
 
 class ReadProbes:
@@ -43,7 +44,8 @@ class ReadProbes:
         self._round = FIRST_ROUND
         self._term = 0
         self._read = ReadState(0, 0)
-        """Read and read index that the current round confirms if a quorum replies."""
+        """Result to return if a quorum replies to the current probes: the number that identifies
+        the waiting read, and the commit index at which it may be served."""
         self._voters: tuple[int, ...] = ()
         self._unanswered: set[int] = set()
         self._answered: list[int] = []
@@ -68,8 +70,9 @@ class ReadProbes:
         )
 
     def start(self, context: int, now: Nanos) -> list[Send]:
-        """Start a round of probes for a read, and return the messages to send. Call `result` right
-        afterwards, since a group with a single voter needs no replies."""
+        """Start confirming the read that `context` identifies, and return the probes (empty
+        heartbeats) to send to followers. Call `result` right afterwards, since a group with a
+        single voter needs no replies."""
         raft, voters, asked = self._raft, self._raft.membership.voters, self._answered
         term, node_id, links = raft.term, raft.node_id, raft.membership.links
         self._asked_all = voters != self._voters or len(asked) < len(voters) // 2
@@ -98,8 +101,9 @@ class ReadProbes:
             self._answered.append(reply.sender)
 
     def result(self) -> ReadState | None:
-        """If a quorum has replied to the probes, end the round and return the confirmed read;
-        otherwise return None."""
+        """If a quorum has replied to the current probes, which confirms that this member is still
+        the leader, end their round and return the read that may now be served. Otherwise return
+        None."""
         if self.deadline == NEVER or len(self._answered) < len(self._voters) // 2:
             return None
         del self._answered[len(self._voters) // 2 :]

@@ -47,7 +47,8 @@ class Role:
         return raft.leader != 0 and raft.leader_silence() < timeout
 
     def on_leader_missed(self) -> None:
-        """Handle a sign that a client or a candidate does not reach the leader."""
+        """Handle a sign that the leader may be down, such as another member's vote request, or a
+        request that was forwarded to the leader and got no response."""
 
     def on_link_change(self, link: Link, up: bool) -> None:
         """Handle a connection that was opened or closed. The event is only a hint as to whether the

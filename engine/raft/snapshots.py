@@ -37,10 +37,9 @@ class SnapshotMetadata(Record):
 
 
 class SnapshotTracker:
-    """Tracks the snapshots on disk, newest first in `retained`.
-
-    Only one received chunk is processed at a time; others are dropped and sent again.
-    """
+    """Tracks a member's snapshots on disk, newest first in `retained`, and receives those that the
+    leader sends. A chunk that arrives while another is being stored is dropped, and the leader
+    sends it again."""
 
     def __init__(self, raft: Raft, retained: Sequence[SnapshotMetadata]) -> None:
         self.raft = raft

@@ -38,7 +38,8 @@ class ValidatingRaft(Raft):
 
 
 def is_valid(message: object, raft: Raft) -> TypeGuard[Message]:
-    """Return whether the node can handle this message safely."""
+    """Return whether `message` is a Raft message whose fields are in range, and possible in the
+    current state of `raft`. For example, a follower cannot have more of the log than its leader."""
     if type(message) not in MESSAGES:
         return False
     checked: Any = message

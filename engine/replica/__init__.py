@@ -1,9 +1,9 @@
 """A Raft member as a server process, whatever state machine its group replicates.
 
-This is the process around the lab `raft` of MIT's 6.824: it does the work of the labs' Persister
-and of the loop that reads their `applyCh`. `engine.raft` decides what to append, send and commit;
-this package handles the disk, the network, clients and status reports. Read the modules in this
-order:
+This is the process around the lab `raft` of MIT's 6.824. It contains the loop that reads the labs'
+`applyCh`. It also saves Raft's state, like the labs' Persister, but the work on disk is done by
+`engine.storage`. `engine.raft` decides what to append, send and commit; this package carries that
+out, and handles clients and status reports. Read the modules in this order:
 
 * `server`: `RaftServer` runs the Raft node. It attaches the payloads of messages, and passes
   committed entries to the `StateMachine` (`apply_loop`). `snapshots` takes and receives snapshots;

@@ -119,8 +119,9 @@ class AddressHandler:
     def _on_result(
         self, result: Appended | RequestRefused, members: tuple[tuple[int, str, bool], ...]
     ) -> None:
-        """Log the new addresses if their membership change was appended. A refused change needs no
-        handling, since it is requested again later."""
+        """Handle the Raft node's answer to a membership change that records the new addresses of
+        moved members. If it was appended, write a log line with the addresses. A refused change is
+        requested again later."""
         if type(result) is Appended:
             addresses = ",".join([f"{member}={address}" for member, address, _ in members])
             log_info(f"addresses recorded: {addresses}")

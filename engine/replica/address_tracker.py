@@ -77,10 +77,11 @@ class _Search:
         self.announced: dict[str, Nanos] = {}
         """Time of the last announcement of each address, the preferred address first."""
         self.reached = ""
-        """Address at which the member is contacted, once it has replied there; "" until then."""
+        """Address that this replica uses for the member, once the member has replied there; ""
+        until then."""
         self.replies: dict[str, list[MemberFound]] = {}
-        """Replies that the member has sent from other addresses, by address. A reply from the
-        address in use clears them."""
+        """Replies that the member has sent from addresses other than the one that this replica uses
+        for it, by address. A reply from the address in use clears them."""
         self.first_reply_at: Nanos = 0
 
 
@@ -100,8 +101,8 @@ class AddressTracker:
         self._reached_at: dict[int, str] = {}
         """Address at which each follower reaches this member, while it is the leader."""
         self._reached_in = (0, "")
-        """Raft term and this member's address in the log at the time when `_reached_at` was
-        collected. If either changes, `_reached_at` is cleared."""
+        """Raft term, and this member's address in the log, for which the followers have reported
+        where they reach it (`_reached_at`). If either changes, those reports are dropped."""
         self._warnings: dict[int, str] = {}
 
     # --- this member -----------------------------------------------------------------------------
@@ -112,7 +113,9 @@ class AddressTracker:
         return "" if found is None else found.address
 
     def _new_addresses(self) -> tuple[str, ...]:
-        """Return the addresses to which this member may have moved, the preferred one first."""
+        """Return the addresses at which the others should look for this member, the preferred one
+        first. They come from its start parameters, and differ from its address in the Raft log.
+        Return () if it has not moved."""
         settings, node_id = self._settings, self._raft.node_id
         recorded = self._recorded(node_id)
         if recorded == settings.listening or recorded in settings.pinned:
@@ -162,8 +165,9 @@ class AddressTracker:
     # --- messages --------------------------------------------------------------------------------
 
     def probes(self, now: Nanos) -> list[Send]:
-        """Return the `FindMember` messages to send now: this member's own announcements, and probes
-        for the members that are being searched for."""
+        """Return the `FindMember` messages to send now. Some announce this member's own addresses,
+        if the others may be unable to reach it. The others check at which address each member that
+        may have moved replies."""
         self.due_at = now + PROBE_INTERVAL
         self._note_leader(now)
         sends = self._announcements() if self._must_announce(now) else []

@@ -75,7 +75,8 @@ class Applier:
         self.has_backlog = self.applied_index < self._committed_index
 
     def read_snapshot(self, work: ReadSnapshot) -> object:
-        """Read a snapshot, on any thread. Raises DamagedData or OSError."""
+        """Read the snapshot that the job `work` names, and return the state that it encodes, for
+        `restore`. This may run on any thread. Raises DamagedData or OSError."""
         snapshot = _require_snapshot(self.snapshots, work.last)
         read, count = self.state.read_snapshot, self._count_bytes
         return self.snapshots.load(snapshot, lambda chunks: read(count(chunks)))
@@ -97,12 +98,13 @@ class Applier:
 
 
 def find_snapshot(snapshots: SnapshotStore, last: int) -> Snapshot | None:
-    """Return the snapshot that ends with this entry, if it exists."""
+    """Return the snapshot whose last log entry has the index `last`, or None."""
     return next((snapshot for snapshot in snapshots.find() if snapshot.last == last), None)
 
 
 def snapshot_chunks(snapshots: SnapshotStore, last: int) -> Iterator[bytes]:
-    """Read the snapshot that ends with this entry in chunks. Raises DamagedData or OSError."""
+    """Read, in chunks, the snapshot whose last log entry has the index `last`. Raises DamagedData
+    or OSError."""
     return snapshots.read_chunks(_require_snapshot(snapshots, last), check_digest=False)
 
 

@@ -36,7 +36,8 @@ def is_wildcard(address: str) -> bool:
 
 def own_address(member_dir: MemberDirectory, config: ReplicaConfig, members: Configuration) -> str:
     """Return the address at which peers can reach the member in `member_dir`, without opening a
-    socket. A wildcard is replaced by the address from `--initial` or from `members`."""
+    socket. If it listens on a wildcard such as 0.0.0.0, return its address from `--initial`, or
+    else from `members`."""
     default = f"ipc://{os.path.join(member_dir.path, 'peers')}"
     address = config.advertised[0] or config.peers or default
     if not is_wildcard(address):

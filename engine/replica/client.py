@@ -260,7 +260,8 @@ class AdminClient(Client):
         return status
 
     def read_applied(self, after: int, limit: int = 1000) -> AppliedEntries:
-        """Wait for entries applied after entry `after`, and return them."""
+        """Wait until the replica has applied a log entry after the index `after`, and return up to
+        `limit` of the entries that follow that index."""
         after, limit = as_integer(after, "after"), as_integer(limit, "limit")
         applied: AppliedEntries = self._request(ReadApplied(self._next_number(), after, limit))
         return applied

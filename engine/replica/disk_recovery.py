@@ -56,7 +56,8 @@ class DiskRecovery:
         self._announce_at: Nanos = 0
         self._change_at: Nanos = 0
         self.is_needed = bool(address)
-        """False as long as there is nothing to announce and no announcement has arrived."""
+        """False if this replica has no peer address to announce, and no other member has announced
+        itself yet. The caller can then skip the recovery."""
 
     def on_announced(self, message: AnnounceMember, now: Nanos) -> None:
         self._announced[message.address] = message, now
@@ -72,7 +73,8 @@ class DiskRecovery:
         return [(peer(address), message) for address in self._others]
 
     def next_wakeup(self, raft: "Raft") -> Nanos | None:
-        """Return the time of the next announcement."""
+        """Return when this member next has to announce its ID and address to the others; None if it
+        need not."""
         return self._announce_at if self._must_announce(raft) else None
 
     def _must_announce(self, raft: "Raft") -> bool:

@@ -18,11 +18,11 @@ PREALLOCATE_INTERVAL: Nanos = 10 * SECOND
 MAINTENANCE_STEP_INTERVAL: Nanos = SECOND // 200
 """Interval between two steps of log maintenance, which shares the disk with writes."""
 LOW_SPACE_FACTOR = 4
-"""While the log's free space is below this multiple of its reserve, the steps of log maintenance
-follow each other without a pause."""
+"""While the log's free space is below this multiple of the space that it reserves for terms and
+votes, the steps of log maintenance follow each other without a pause."""
 KEPT_RESERVE_SHARE = 8
-"""When `SpaceKeeper.open_reserve` lets entries use the log's reserve, 1/8 of the reserve is still
-kept free."""
+"""Divisor for the log space that is reserved for terms and votes: 1/8 of it stays free even when
+`SpaceKeeper.open_reserve` lets entries use the rest."""
 WRITES_PER_MAINTENANCE = 16
 """Number of write batches between two runs of log maintenance."""
 EARLY_SNAPSHOT_SHARE = 8
@@ -117,8 +117,9 @@ class SpaceKeeper:
         """Reserve `size` bytes of log space for the entries in `events`, and return the events. If
         the disk is full, put a `DiskSpace` event before them, which informs the Raft node.
 
-        A follower with a full disk still accepts entries that fit. The leader sent them before it
-        knew of the full disk, and their clients would otherwise not learn the outcome.
+        Even if the disk counts as full, that event lets a follower accept entries for which the
+        space could still be reserved. The leader sent them before it knew of the full disk, and
+        their clients would otherwise not learn the outcome.
         """
         self.margin -= size
         size += STATE_BYTES
@@ -154,7 +155,8 @@ class SpaceKeeper:
             self.check_due = True
 
     def open_reserve(self) -> None:
-        """Let entries use most of the log's reserved space, until `close_reserve` is called."""
+        """Let entries use most of the log space that is normally reserved for terms and votes,
+        until `close_reserve` is called."""
         self._reserve = self._whole_reserve // KEPT_RESERVE_SHARE
         self._refused_bytes, self.check_due = 0, True
 
@@ -167,7 +169,9 @@ class SpaceKeeper:
         self._log.preallocate, self.writes_since_maintenance = True, WRITES_PER_MAINTENANCE
 
     def maintain_if_due(self, is_taking_snapshot: bool) -> None:
-        """Run log maintenance from time to time, and more often while the disk is full."""
+        """Start a background job for log maintenance, such as preallocating or removing a segment,
+        if one is due and needed. If it is due but not needed, request a check of the free space
+        instead."""
         if self._maintaining:
             return
         now, log = self._environment.now(), self._log

@@ -53,7 +53,8 @@ class Gateway(ClientListener, Protocol):
 
     @property
     def next_wakeup(self) -> Nanos | None:
-        """Time of the next iteration if no input arrives."""
+        """Return the time at which the gateway needs the next iteration of the event loop even if
+        no input arrives, or None."""
 
     def attach(self, replica: ReplicaProcess) -> None: ...
 
@@ -143,8 +144,9 @@ class ReplicaProcess(ReplicaServer):
                 self.sockets.wait(earliest(self.run_once(), check_at))
 
     def _defer_acks(self) -> None:
-        """Keep acknowledgements from waking the event loop during its next wait, if they cannot
-        advance the commit index. This saves processor time under load."""
+        """On a leader, keep its own disk sync and the followers' replies from waking the event loop
+        during its next wait, if they cannot advance the commit index. This saves processor time
+        under load."""
         is_waiting = self._held_sends or self.probes.deadline != NEVER
         if not is_waiting and (acks := deferrable_acks(self.raft)):
             self.sockets.defer_wakeup(peers=acks == ALL_ACKS)

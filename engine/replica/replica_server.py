@@ -176,8 +176,9 @@ class ReplicaServer(RaftServer):
         return message.term <= self.raft.term
 
     def _start_reads(self, now: Nanos) -> Nanos | None:
-        """Send probes that confirm the waiting reads, if a round of reads is due. Return the time
-        of the next iteration, or None if the Raft node has to run now."""
+        """If the waiting reads are due, send the heartbeats (read probes) that confirm this
+        member's leadership for them. Return the time of the next iteration of the event loop, or
+        None if the Raft node has to run now."""
         handler, probes = self.request_handler, self.probes
         if handler.has_responses:
             return None
@@ -217,5 +218,6 @@ class ReplicaServer(RaftServer):
         raise NotImplementedError
 
     def status(self, number: int, commands: int, digest: int) -> Status:
-        """Return the status for administrators; the request handler supplies the arguments."""
+        """Return the reply to the `GetStatus` request with this `number`. The request handler
+        supplies the state machine's count of `commands` and its checksum `digest`."""
         raise NotImplementedError

@@ -131,8 +131,9 @@ class RequestHandler:
         self._pending_changes: set[Origin] = set()
         """Unanswered membership changes and leadership transfers."""
         self._pending_transfers: list[int] = []
-        """Context numbers of the leadership transfers requested in this iteration. A transfer
-        counts as accepted unless the Raft node refuses it in the same iteration."""
+        """Numbers that identify the leadership transfers requested from the Raft node in this
+        iteration of the event loop. A transfer counts as accepted unless the Raft node refuses it
+        in the same iteration."""
 
     # --- for subclasses --------------------------------------------------------------------------
 
@@ -162,8 +163,9 @@ class RequestHandler:
         """Release what belongs to a closed connection."""
 
     def shard_groups(self) -> tuple[int, object]:
-        """Return the number of the shard configuration and its groups, or (-1, None) if there is
-        none."""
+        """In a sharded store, return the number of the shard configuration that this replica
+        follows, and the groups that it lists. Return (-1, None) if the replica has no shard
+        configuration."""
         return -1, None
 
     def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
@@ -182,7 +184,8 @@ class RequestHandler:
 
     def reply_applied(self, requests: Any, answers: Any) -> int:
         """Send the `answers` of an applied entry to the clients whose `requests` it contained.
-        Return the number of replies, which sets how many requests the next batch waits for."""
+        Return the number of replies; the handler waits briefly for as many new requests before it
+        builds the next entry."""
         raise NotImplementedError
 
     def reply_rejected(self, requests: Any, reason: str, leader: int, *, unknown: bool) -> None:
@@ -268,7 +271,8 @@ class RequestHandler:
 
     @property
     def next_wakeup(self) -> Nanos | None:
-        """Time of the next iteration if no input arrives."""
+        """Return the time at which the handler needs the next iteration of the event loop even if
+        no input arrives, or None."""
         return self.batching.deadline if self.can_propose else None
 
     def make_proposal(self, body: bytes, callback: Callable[..., None], argument: Any) -> Propose:
@@ -321,23 +325,27 @@ class RequestHandler:
         return bool(self._sends)
 
     def writes_due_at(self, now: Nanos) -> Nanos:
-        """Return the time at which to build the next entry, unless another event comes first."""
+        """Return the time at which to build a log entry from the queued requests, unless further
+        requests fill the batch earlier. Return `NEVER` if none are queued, or no entry can be
+        proposed now."""
         if not self._queued_requests or not self.can_propose:
             return NEVER
         return now if self.batch_ready(now) else self.batching.deadline
 
     def reads_due_at(self, now: Nanos) -> Nanos:
-        """Return the time at which to start the next round of reads."""
+        """Return the time at which to start the leadership check for the waiting reads; `NEVER` if
+        none is planned."""
         return NEVER
 
     def start_read_round(self) -> int:
         """Put all waiting reads into one round, which a single check of leadership will confirm.
-        Return the context number of the round."""
+        Return the number that identifies the round in the result of that check
+        (`ReadState.context`)."""
         raise NotImplementedError
 
     def on_reads_probed(self, read: ReadState, now: Nanos) -> None:
-        """Answer a round of reads after a quorum has replied to its read probes, which confirms
-        that this member is still the leader."""
+        """Answer the waiting reads that `read` identifies, after a quorum has replied to the
+        heartbeats (read probes) which confirm that this member is still the leader."""
         self.on_read_ready(read)
 
     # --- results ---------------------------------------------------------------------------------

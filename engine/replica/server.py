@@ -179,18 +179,20 @@ class RaftServer(Server):
         return space.admit(passed, need) if need else passed
 
     def _without_entries(self, event: Received, request: AppendEntries) -> list[Received]:
-        """Strip the entries from an `AppendEntries` that cannot be stored yet, which leaves a
-        heartbeat; the leader will resend them.
+        """Handle an `AppendEntries` whose entries cannot be stored yet, and return the events to
+        pass to the Raft node in its place. The leader will resend the entries.
 
-        Drop the request altogether if its entries would leave a gap in the log. The node would
-        reject it, and the leader would then resend the entries at once.
+        Normally the result is the same request without entries, which acts as a heartbeat. It is []
+        if the request starts beyond the end of the log: the node would reject it, and the leader
+        would then resend the entries at once.
         """
         if request.previous > self.raft.log.last:
             return []
         return [event._replace(message=request._replace(entries=()))]
 
     def _on_job_finished(self, event: JobFinished) -> list[SnapshotSaved]:
-        """Handle the result of a background job."""
+        """Handle the result of a background job. If the job has completed one of this member's own
+        snapshots, return the event that reports it to the Raft node; otherwise []."""
         work, self.taker.check_at = self._jobs.pop(event.job), 0
         if type(work) is Maintain:
             self.space.on_maintained(bool(event.result))

@@ -44,9 +44,10 @@ JOB_DURATION_MAX: Nanos = SECOND // 10
 """Cap on the measured duration of a job that writes snapshot chunks, from which the pause after the
 job is computed. A job that took longer was stalled, and should not cause a long pause."""
 COVERED_LOG_SHARE = 4
-"""When disk space is short, a new snapshot may replace the previous one and the log between them at
-once, if they are much larger. In that comparison, the size of the log is divided by this number. If
-it counted in full, every snapshot taken because of low disk space would delete its predecessor."""
+"""Divisor of the log's size in the decision whether a new snapshot replaces all earlier ones. It
+does so if disk space is short, and the previous snapshot plus this share of the log since then is
+more than twice as large as the new snapshot. If the log counted in full, every snapshot taken
+because of low disk space would delete its predecessor."""
 SNAPSHOT_PACE = 4
 """While disk space is short, new entries are slowed down so that a snapshot in progress advances by
 this many bytes for each byte of entries."""
@@ -143,7 +144,8 @@ class SnapshotTaker:
         """Bytes of new entries that may be written during the snapshot in progress, without using
         up the disk space that the snapshot needs."""
         self._state_replaced = False
-        """True if the state was replaced since the current snapshot was started."""
+        """True if the state machine has loaded another snapshot since the one in progress was
+        started."""
         self._chunk_started_at: Nanos = 0
         self._retry_at: Nanos = 0
         self._is_checking = False
@@ -169,9 +171,10 @@ class SnapshotTaker:
             self.consecutive_failures, self._progress_at = 0, now
 
     def overdue_time(self, now: Nanos) -> Nanos:
-        """Return for how long an overdue snapshot has made no progress, or 0 if none is overdue.
-        The size of the log alone shows no problem, since fast writes can make it very long while a
-        snapshot is being written."""
+        """Return for how long the member has made no progress on a snapshot, if one is overdue;
+        otherwise 0. A snapshot is overdue once the log has grown to `OVERDUE_FACTOR` times the
+        length that triggers one. That alone shows no problem, since fast writes can make the log
+        very long while a snapshot is being written."""
         return now - self._progress_at if self.has_applied_enough(OVERDUE_FACTOR) else 0
 
     @property
@@ -215,8 +218,8 @@ class SnapshotTaker:
         """Start a snapshot for the caller to read, without writing it to disk.
 
         Return the index and term of its last entry, and an iterator over the bytes of the snapshot
-        file; None if no snapshot can be taken now. The iterator ends early if the state is
-        replaced. No other snapshot is taken until `end_stream` is called.
+        file; None if no snapshot can be taken now. The iterator ends early if the state machine
+        loads another snapshot. No other snapshot is taken until `end_stream` is called.
         """
         if self.chunks is not None or self._applier.awaits_snapshot:
             return None
@@ -258,9 +261,10 @@ class SnapshotTaker:
         return applied >= factor * min(distance, limits.snapshot_bytes_max)
 
     def add_copied_bytes(self, size: int) -> None:
-        """Delay the next snapshot by `size` bytes of log, for entries that are a plain copy of
-        state, such as a received shard. A snapshot of that state would be no smaller and no faster
-        to load. A negative `size` takes the delay back when such state is dropped."""
+        """Keep `size` bytes of log entries from counting towards the next snapshot, because they
+        are a plain copy of state, such as a shard received from another group. A snapshot of that
+        state would be no smaller and no faster to load. Pass a negative `size` when such state is
+        dropped."""
         self._copied_bytes = max(0, self._copied_bytes + size)
 
     def check_sent(self, last: int) -> None:
@@ -293,7 +297,9 @@ class SnapshotTaker:
         return index > 0 and 0 < self._limits.snapshot_idle <= now - self.idle_since
 
     def _begin(self, pause: int) -> None:
-        """Start a snapshot, unless the last attempt failed only a moment ago."""
+        """Start a snapshot, unless the last attempt failed only a moment ago. If the disk is full
+        or the state machine postpones the snapshot, schedule another attempt instead. `pause` slows
+        the writing down, like `ServerLimits.snapshot_pause`."""
         now, applier = self._environment.now(), self._applier
         if now < self._retry_at:
             return
