@@ -240,10 +240,11 @@ def write_cluster(folder: str, replicas: Sequence[ReplicaInfo]) -> None:
 
 
 def open_or_create(folder: str, replica_count: int) -> tuple[list[ReplicaInfo], SocketDirectory]:
-    """Return the replicas of a cluster, which is created if there is none, and its locked socket
-    folder.
+    """Open the local cluster in `folder`, or create one with `replica_count` replicas if there is
+    none. Return its replicas, and the folder of its sockets, which is now locked.
 
-    The calling process must have locked the cluster's folder. Raises EngineError.
+    The calling process must have locked `folder`. Raises RefusedError if `replica_count` is neither
+    0 nor the size of the existing cluster, or another EngineError.
     """
     try:
         replicas, recorded_identity = read_cluster(folder)
@@ -331,7 +332,8 @@ def client_endpoints(folder: str) -> list[str]:
 
 
 def has_log(replica: ReplicaInfo) -> bool:
-    """Return whether a replica has ever run in its folder."""
+    """Return whether a replica's folder has a write-ahead log, which shows that the replica has run
+    there."""
     try:
         return bool(os.listdir(os.path.join(replica.folder, "log")))
     except OSError:

@@ -315,8 +315,8 @@ def operations_in(command: Command) -> Sequence[Command]:
 
 
 def pack_entry(group: int, time: int, frames: Sequence[tuple[int, bytes]]) -> bytes:
-    """Encode the body of a log entry. `frames` has a pair for each frame of writes: the number that
-    identifies its sender (the principal), and the encoded frame."""
+    """Encode the body of a log entry. `frames` has a pair for each frame (batch of writes from one
+    client): the number that identifies its sender (the principal), and the encoded frame."""
     sizes: list[int] = []
     for principal, frame in frames:
         sizes += (principal, len(frame))
@@ -326,8 +326,8 @@ def pack_entry(group: int, time: int, frames: Sequence[tuple[int, bytes]]) -> by
 
 
 class Entry(Record):
-    """Decoded body of a log entry: its group, its timestamp, and its frames of writes.
-    `principals[n]` is the number of the sender of `frames[n]`."""
+    """Decoded body of a log entry: its group, its timestamp, and its frames, each a batch of writes
+    from one client. `principals[n]` is the number of the sender of `frames[n]`."""
 
     group: int
     time: int
@@ -373,7 +373,8 @@ def request(session: bytes, sequence: int, command: Command) -> Command:
 
 
 def pack_frame(number: int, *requests: Command) -> bytes:
-    """Encode a frame of writes (see `request`) or of reads (plain commands)."""
+    """Encode a batch of `requests` as one frame. They are either all writes, each made by
+    `request`, or all read commands. The answers come back with the same `number`."""
     packed: bytes = msgpack.packb((number, *requests))
     return packed
 

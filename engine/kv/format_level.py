@@ -41,7 +41,8 @@ EFFECTS_LEVEL = 3
 QUEUES_LEVEL = 4
 EXPIRY_LEVEL = 5
 CURRENT_LEVEL = 5
-"""Highest level that this release knows."""
+"""Highest format level (version of the store's operations, log entries and snapshots) that this
+release knows."""
 FORMAT_LEVEL = "format_level"
 """Name under which a replica reports its format level in `Status.figures`; releases before 0.3 do
 not report it."""
@@ -51,7 +52,7 @@ _PREFIX = b"\x03level"
 
 
 def encode_level(level: int) -> bytes:
-    """Return the body of the entry that raises a group to a level."""
+    """Return the body of the log entry that raises a group's format level to `level`."""
     return _ENTRY.pack(_PREFIX, level)
 
 
@@ -71,7 +72,8 @@ def level_after(body: bytes, level: int) -> int:
 
 
 def check_level(level: int) -> None:
-    """Raise RefusedError if this release does not know the level of a store."""
+    """Raise RefusedError if `level`, the format level of a store's data, is one that this release
+    does not know."""
     if level > CURRENT_LEVEL:
         raise RefusedError(
             f"The store has format level {level}, and this release knows only levels up to "

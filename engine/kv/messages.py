@@ -144,8 +144,9 @@ class WatchProgress(Record):
 
 
 def watch_checksum(number: int, after: int, credit: int) -> int:
-    """Return the checksum of one watch from its number, its last revision and its credit. The
-    checksums of a connection's watches are summed, so updating one watch takes constant time."""
+    """Return the checksum of one watch from its number, the revision `after` that it has reached,
+    and the `credit` of messages that the server may still send it. The checksums of a connection's
+    watches are summed, so updating one watch takes constant time."""
     return (number * 0x9E3779B1 ^ after * 0x85EBCA77 ^ credit * 0xC2B2AE3D) & 0xFFFFFFFF
 
 

@@ -241,9 +241,9 @@ def _restoring(path: str, folder: str) -> Iterator[tuple[Snapshot, Iterator[byte
 
 
 def _restored_chunks(chunks: Iterator[bytes], clock: int) -> Iterator[bytes]:
-    """Convert the chunks of a backup into those for a new cluster, with new revisions. For a
-    replicated class, drop the record of which class the data belongs to, so that a changed class
-    can take it over."""
+    """Convert the chunks of a backup into those for a new cluster, whose revisions continue from
+    the current time `clock`, so that no other cluster has used them. For a replicated class, drop
+    the record of which class the data belongs to, so that a changed class can take it over."""
     for chunk in chunks:
         if chunk.startswith(OBJECT_CHUNK):
             yield chunk

@@ -49,8 +49,8 @@ def is_listening(replica: ReplicaInfo) -> bool:
 
 
 def is_starting(folder: str, replica: ReplicaInfo) -> bool:
-    """Return whether the supervisor has started a process for this replica, which may not listen
-    yet."""
+    """Return whether the supervisor of `folder` is running a process for this replica, whether or
+    not that process listens yet."""
     return bool(replica_pid(folder, replica.client))
 
 

@@ -69,8 +69,8 @@ class ClusterEndpoints(Record):
 
     def with_timeout(self, timeout: float | None) -> ClusterEndpoints:
         """Return a copy whose `wait_for_leader` waits up to `timeout`, even if no majority answers.
-        This applies only with a cluster file, since a remote host that does not answer at once may
-        be starting or slow."""
+        A remote host that does not answer at once may be starting or slow. If the endpoints do not
+        come from a cluster file, return them unchanged."""
         if self.file is None:
             return self
         return self._replace(leader_timeout=inf if timeout is None else timeout)

@@ -179,8 +179,9 @@ class _Deadline:
 def _change_members(
     endpoints: ClusterEndpoints, change: Callable[[Members], Members], deadline: _Deadline
 ) -> None:
-    """Request a membership change, and retry while another one is in progress or the leader
-    changes."""
+    """Ask the leader to change the group's members to `change(current members)`. Retry until
+    `deadline` after errors, such as another change in progress or a new leader. Raises RefusedError
+    at once if too few of the remaining voters respond."""
     while True:
         try:
             leader, status = endpoints.wait_for_leader()
@@ -203,7 +204,8 @@ def _without(members: Members, removed: int) -> Members:
 
 
 def _with_ids(endpoints: ClusterEndpoints, text: str) -> str:
-    """Replace member ids in an error message by the replica ids that `engine kv` uses."""
+    """Replace each "member ID" in the error message `text`, which names a random Raft ID, by
+    "replica N" with the small id that `engine kv` shows."""
     ids = {str(replica.member): replica.id for replica in endpoints.replicas}
 
     def replace_id(match: re.Match[str]) -> str:

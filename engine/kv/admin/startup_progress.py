@@ -30,7 +30,8 @@ class ReplicaProgress(Record):
 
     @classmethod
     def of_status(cls, replica: int, status: Status) -> ReplicaProgress:
-        """Describe a replica that answers."""
+        """Return the progress of a replica that answers, from its `status`: the bytes that it has
+        loaded and the entries that it has applied."""
         loaded = dict(status.counters).get("loaded_bytes", 0)
         text = f"replica {replica} is {status.role} in term {status.term}"
         text += f", has loaded {loaded >> 20} MB" if loaded else ""

@@ -150,8 +150,10 @@ class GroupUpgrade:
     def _wait_until_ready(
         self, reserved: int = 0, condition: Callable[[Statuses], str] = lambda _: ""
     ) -> Statuses:
-        """Wait until one replica can be restarted safely. `reserved` is the replica whose restart
-        this upgrade has prepared."""
+        """Wait until a replica can be restarted safely, and return the statuses: all members have
+        caught up, no other upgrade is running, and `condition` reports no problem. `reserved` is
+        the replica whose restart this upgrade has prepared. Raises RefusedError after the timeout.
+        """
         statuses, problem = self._wait(
             lambda statuses: _other_upgrade(statuses, reserved) or condition(statuses)
         )
@@ -214,7 +216,7 @@ class GroupUpgrade:
     ) -> tuple[Statuses, str]:
         """Poll the statuses until all members have caught up and `condition` reports no problem.
         Return the last statuses and "", or after a timeout the last statuses and the problem that
-        remains."""
+        remains. The timeout starts over whenever `has_advanced` returns True."""
         deadline, reported_at = Deadline(self._timeout), monotonic()
         catch_up = CatchUpCheck(self._endpoints.replicas)
         others = {name: CatchUpCheck(one.replicas) for name, one in self._neighbours.items()}

@@ -194,7 +194,9 @@ class StoreConnection:
         return requests
 
     def _error_of(self, requests: list[PendingRequest]) -> EngineError | None:
-        """Return the error that ends these requests before their deadline, if there is one."""
+        """Return the error with which `requests` must fail at once, because this client's
+        connection has ended or every contacted server has refused to connect; None if they may keep
+        waiting."""
         sent = any(request.mode == WRITE and request.send_count for request in requests)
         if not self.failure:
             return connection_error(self.environment, self.core.contacted, maybe_executed=sent)

@@ -87,8 +87,8 @@ class LoopConnection(StoreConnection):
         self._descriptors: set[int] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._members_timer: asyncio.TimerHandle | None = None
-        """Timer for the next work of the `MemberFollower`. It is separate from `_timer`, which is
-        reset with every step."""
+        """Timer for the next work of the `MemberFollower`, which tracks the store's members. It is
+        separate from `_timer`, which is reset whenever the connection sends or receives."""
         self._is_step_scheduled = False
         self._set_members_timer()
         self.schedule_step()
@@ -96,8 +96,9 @@ class LoopConnection(StoreConnection):
     def submit(
         self, plan: PreparedRequest, timeout: Nanos | None, waiter: Waiter
     ) -> PendingRequest:
-        """Queue a request, which the next step of the connection sends. `waiter` is notified once
-        the request has its answer or its error. Raises ConnectionFailed after `close`."""
+        """Queue a request, to be sent after the current iteration of the event loop. `waiter` is
+        notified once the request has its answer or its error. Raises ConnectionFailed after
+        `close`."""
         if self.failure:
             raise ConnectionFailed(self.failure)
         mode, command, deduplicate, _, key = plan
@@ -167,7 +168,8 @@ class LoopConnection(StoreConnection):
             self._members_timer = self.loop.call_later(delay, self.schedule_step)
 
     def _read_from(self, descriptors: set[int]) -> None:
-        """Let the loop schedule a step when one of these descriptors is readable."""
+        """Make the event loop watch exactly these file descriptors, and run this connection's
+        `schedule_step` when one is readable."""
         for descriptor in descriptors - self._descriptors:
             self.loop.add_reader(descriptor, self.schedule_step)
         for descriptor in self._descriptors - descriptors:

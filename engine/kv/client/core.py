@@ -116,8 +116,8 @@ class ClientCore:
         """Set once a server has sent the events or the status of a watch."""
         self._time_request = GetTime(0)
         self.window_sharers: Iterable[ClientCore] = ()
-        """In a sharded store, the cores of all shards. Together they may have at most
-        `WINDOW_BYTES` in flight to one server."""
+        """In a sharded store, the `ClientCore` of every shard. Together they may have at most
+        `WINDOW_BYTES` of unanswered requests at one server."""
 
     @property
     def pending(self) -> bool:
@@ -127,7 +127,7 @@ class ClientCore:
         return bool(self._sends) or self.watch_registry.due_at < self._next_wakeup
 
     def new_number(self) -> int:
-        """Return an unused number that identifies a frame of requests or a watch."""
+        """Return an unused number that identifies a batch of requests or a watch."""
         self.leader_cache.number += 1
         return self.leader_cache.number
 
@@ -208,11 +208,12 @@ class ClientCore:
                     self._finish(request)
 
     def _on_session_expired(self, request: PendingRequest, answer: tuple[Any, ...]) -> None:
-        """Handle the answer that a session has expired, which happens after a long silence or a
-        restore.
+        """Handle the `answer` that the session of `request` has expired, which happens after a long
+        silence or a restore.
 
-        All idle sessions are dropped, since they are just as old. A request that was sent only once
-        was not carried out, and is sent again in a new session.
+        If the request was sent only once, it was not carried out, so send it again in a new
+        session. Otherwise an earlier attempt may have succeeded, so end it with that answer. Drop
+        all idle sessions too, since they are just as old.
         """
         self.idle_sessions.clear()
         self._replicated_time = self._time_requested_at = None
@@ -252,9 +253,9 @@ class ClientCore:
             self._retry(frame, maybe_executed=message.unknown)
 
     def _refuse_writes(self, frame: InFlightFrame) -> bool:
-        """Fail the writes of a frame with NoSpaceError after the store has reported full disks.
-        Lease renewals, and writes of which an earlier attempt may have succeeded, stay pending.
-        Return whether all requests of the frame are now done."""
+        """Fail the writes in `frame`, a batch of requests, with NoSpaceError after the store has
+        reported full disks. Lease renewals, and writes of which an earlier attempt may have
+        succeeded, stay pending. Return whether all requests of the frame are now done."""
         for request in frame.requests:
             if request.command[0] == commands.LEASE_KEEP_ALIVE:
                 continue  # a lock survives if there is space again before its lease ends
@@ -295,8 +296,9 @@ class ClientCore:
         cache.switch_to(0)
 
     def _retry(self, frame: InFlightFrame, *, maybe_executed: bool) -> None:
-        """Queue the unfinished requests of a frame for sending again. If the frame had timed out,
-        they were already queued then, and are not queued twice."""
+        """Queue the unfinished requests of the batch `frame` for sending again, unless its timeout
+        has already queued them. If `maybe_executed` is False, the failed attempt does not count as
+        one that may have taken effect."""
         for request in frame.requests:
             if not request.done:
                 if not maybe_executed:
@@ -429,8 +431,9 @@ class ClientCore:
                 self._send(address, self._time_request)
 
     def _hold_back_writes(self, requests: list[PendingRequest]) -> list[PendingRequest]:
-        """Return those of `requests` that may be sent now. Writes that were submitted after a still
-        unanswered INFO request go back into the queue: see `_info_reads`."""
+        """Return those of `requests` that may be sent now. A write goes back into the queue if an
+        earlier read of the store's revision (INFO) is still unanswered. A watch may start at that
+        revision, and must see the write."""
         reads = self._info_reads = [read for read in self._info_reads if not read.done]
         since = min([read.submitted_at for read in reads], default=NEVER)
         self._unsent += [one for one in requests if one.mode == WRITE and one.submitted_at >= since]
@@ -473,14 +476,15 @@ class ClientCore:
         return own > 0 and own + sum(others) + size > WINDOW_BYTES
 
     def _bytes_at(self, server: str) -> int:
-        """Return the size of the unanswered frames that a server may still hold in memory,
-        including recent ones that have timed out."""
+        """Return the bytes of unanswered requests that `server` may still hold in memory, including
+        recent ones that have timed out."""
         since = self.now - (RETRY_AFTER << DOUBLINGS_MAX)
         frames = [frame for frame in self._in_flight.values() if frame.address == server]
         return sum([frame.size for frame in frames if frame.sent_at > since])
 
     def _can_share_frame(self, first: PendingRequest, second: PendingRequest) -> bool:
-        """Return whether two requests may be sent in the same frame."""
+        """Return whether two requests may be sent in one batch: neither has to be sent alone, and
+        both have the same retry timeout."""
         if first.own_frame or second.own_frame:
             return False
         if first.timeouts == second.timeouts:

@@ -68,13 +68,14 @@ class EffectImport:
         self._store.run_all([one for writes in by_shard.values() for one in _requests(writes)])
 
     def write_pages(self, record: KeyRecord, pages: Iterable[Rows]) -> None:
-        """Write a container whose rows arrive in `pages`. If that iterator raises RefusedError, the
-        key stays unchanged."""
+        """Write the Redis container (hash, list, …) of `record`, whose members arrive in `pages`.
+        If that iterator raises RefusedError, the key stays unchanged."""
         self._store.run_all(list(_requests(self._write_if_large(record, pages))))
 
     def _write_if_large(self, record: KeyRecord, pages: Iterable[Rows]) -> list[Write]:
-        """If a container needs several requests, write it now and return []. Otherwise return a
-        list with its single write, for the caller to send."""
+        """Write the Redis container (hash, list, …) of `record` now and return [], if its members
+        in `pages` need several requests. Otherwise return a list with its single write, for the
+        caller to send."""
         parts = split_rows(item for rows in pages for item in _all_rows(record.kind, rows).items())
         first = list(islice(parts, 2))
         if len(first) > 1:

@@ -92,7 +92,7 @@ class GroupDirectory:
             self.groups[group] = GroupReplicas(group, endpoints, self.connected)
 
     def group_at(self, server: str) -> GroupReplicas | None:
-        """Return the group of a replica."""
+        """Return the group that has a replica at the address `server`, or None."""
         return next((group for group in self.groups.values() if server in group.servers), None)
 
     # --- identity ---------------------------------------------------------------------------------
@@ -107,9 +107,13 @@ class GroupDirectory:
             self.greet(server)
 
     def on_groups(self, message: Groups) -> None:
-        """Learn the store's identity and its former groups from a `Groups` response. Ignore the
-        response if it names another store. If the client or the response has no identity yet,
-        ignore the response unless it lists the groups of the known configuration."""
+        """Learn the store's identity, and the endpoints of groups that have left it, from a
+        `Groups` response.
+
+        Ignore a response that may come from another store. If both the client and the response have
+        an identity, the two must be equal. Otherwise the response must list the groups of the known
+        shard configuration, with the same endpoints.
+        """
         current = self.configuration.groups if self.configuration is not None else {}
         if message.store != self._store.identity or not message.store:
             agrees = all(message.endpoints.get(n) == one.clients for n, one in current.items())

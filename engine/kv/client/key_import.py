@@ -132,8 +132,9 @@ class KeyImport:
             self._write_batch(batch)
 
     def write_pages(self, record: KeyRecord, pages: Iterable[Rows]) -> None:
-        """Check and write a container whose rows arrive in `pages`. If that iterator raises
-        RefusedError, or a check raises Unsupported, the key stays unchanged."""
+        """Check and write the Redis container (hash, list, …) of `record`, whose members arrive in
+        `pages`. If that iterator raises RefusedError, or a check raises Unsupported, the key stays
+        unchanged."""
         self._effects.write_pages(record, (self._check_rows(record, one) for one in pages if one))
 
     def _write_batch(self, batch: list[KeyRecord]) -> None:
@@ -158,10 +159,10 @@ class KeyImport:
         self.expired += self._store.run_all(puts).count(None)
 
     def _gets_own_lease(self, record: KeyRecord, lease: _NewLease) -> bool:
-        """Return whether a key is written with a private expiry, like a Redis key, instead of an
-        ordinary lease. This is done if the key is alone in a lease that is not granted yet, and the
-        group's format level allows it. The reason is that the number of ordinary leases is limited.
-        """
+        """Return whether to import `record` with an expiry of its own, as Redis keys have, instead
+        of granting `lease`. That is preferred because the number of ordinary leases is limited. It
+        is possible if `lease` is not granted yet and has no other key, and the group's format level
+        supports it."""
         return not lease.id and lease.key_count == 1 and self._level(record.key) >= EFFECTS_LEVEL
 
     def _reuse_leases(self, first_records: dict[_NewLease, KeyRecord]) -> None:

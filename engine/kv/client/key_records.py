@@ -48,8 +48,8 @@ _FIELDS = {
 output of `get --json`, and are not imported."""
 _CONTAINER_FIELDS = _FIELDS | {"kind", "members", "stream", "part", "parts", *GROUP_FIELDS}
 PART_ROWS, PART_BYTES = 5000, 1 << 19
-"""Number of rows, and their size, at which a large container is split into another line of an
-export or another request of an import."""
+"""Number of stored members, and their bytes, at which a large Redis container (hash, list, …)
+continues in another line of an export or another request of an import."""
 _encode = json.JSONEncoder(ensure_ascii=False).encode
 
 

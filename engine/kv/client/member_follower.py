@@ -58,8 +58,8 @@ class MemberFollower:
         self._senders: dict[str, int] = {}
         """ID of the member at each connected address; 0 until it has answered."""
         self._held: dict[str, Members | None] = {}
-        """Connections that are hidden from the core because their replica is not known to be a
-        member, each with the last member list that it has sent."""
+        """Connections that may not be used for requests yet, because their replica is not known to
+        be a member, each with the last member list that it has sent."""
         self._held_since: Nanos = NEVER
         """Time since which all open connections have been to replicas that are not known
         members."""
@@ -174,8 +174,8 @@ class MemberFollower:
             self._store.configuration = self._core.configuration or self._store.configuration
 
     def _catch_up(self, now: Nanos) -> None:
-        """Adopt the members and the configuration that the client's other connections have learned.
-        This is needed while this connection reaches no replica."""
+        """Adopt the member list and the shard configuration that the client's other connections
+        have learned. This is needed while this connection reaches no replica."""
         members, configuration = self._store.members, self._store.configuration
         if members is not self.known and members.commit >= self.known.commit:
             self.known, self.due_at = members, now
@@ -185,9 +185,13 @@ class MemberFollower:
     # --- connections ------------------------------------------------------------------------------
 
     def _check_held(self, now: Nanos, passed: list[Event]) -> None:
-        """Pass on to the core each connection that was withheld from it, once its replica has
-        turned out to be a member of the store. If no member has answered for `GRACE`, accept a
-        restored store at the same addresses instead."""
+        """Release the new connections whose replicas have turned out to be members of the store, by
+        appending their "connected" events to `passed`. Until then a connection is hidden from the
+        client, so that it sends no request to another store.
+
+        If no member has answered for `GRACE`, accept a store with new members at the old addresses,
+        such as one restored from a backup.
+        """
         if len(self._held) < len(self._senders):
             self._held_since = NEVER
         elif now - (since := min(self._held_since, now)) < GRACE:

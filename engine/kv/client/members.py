@@ -43,13 +43,14 @@ and start over only if the whole container was replaced."""
 STREAM_ID = struct.Struct(">QQ")
 
 Rows = dict[bytes, bytes]
-"""Stored rows of a container (`engine.kv.containers`) with their values, in order. Index rows that
-only repeat others (`BY_SCORE` and `OWNED_ROWS`) are left out."""
+"""Members of a Redis container (hash, list, …) as they are stored, {row key: value} in order;
+`engine.kv.containers` has the encoding. Rows that are only an index of others (`BY_SCORE` and
+`OWNED_ROWS`) are left out."""
 
 
 class Content(Record):
-    """A container as read from the store: `row` is the `KeyValue` of its key, and `rows` has all
-    its members or one page of them."""
+    """A Redis container (hash, list, …) as read from the store: `row` is the `KeyValue` of its key,
+    and `rows` has all its members or one page of them."""
 
     row: KeyValue
     container: bytes
@@ -64,9 +65,9 @@ class Content(Record):
 
 
 def page_of(key: bytes, first: bytes, limit: int = 0, *, local: bool = False) -> PreparedRequest:
-    """Build a request for one page of a container's rows, from the row `first` on. Its result is a
-    `Content`, or None if the key is missing or holds a string. A replica of a release without
-    containers does not answer it."""
+    """Build a request for up to `limit` members of the Redis container (hash, list, …) at `key`,
+    from the stored row key `first` on. Its result is a `Content`, or None if the key is missing or
+    holds a string. A replica of a release without containers does not answer it."""
 
     def decode(answer: Answer, attempts: int) -> Content | None:
         if answer[0] in (commands.NOT_FOUND, commands.WRONG_KIND):

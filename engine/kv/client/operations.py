@@ -218,8 +218,8 @@ def _decode_for_string(key: bytes, decode: Decode, answer: Answer, attempts: int
 
 
 def _with_kinds(answer: Answer) -> Answer:
-    """Convert the rows in the answer to a RANGE inside a transaction to the form that a `Page` has,
-    in which a container's value is a `NoValue`."""
+    """Return the answer to a RANGE inside a transaction with its keys in the form that programs
+    see: the value of a Redis container (hash, list, …) becomes a `NoValue` that names its type."""
     return *answer[:4], tuple([with_kind(row, 1, 4) for row in answer[4]])
 
 

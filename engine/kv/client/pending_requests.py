@@ -19,7 +19,8 @@ SHARED_FRAME_OPS = {
     READ: _SHARED_READS,
     LOCAL: _SHARED_READS,
 }
-"""Op codes of the requests that may be batched with others in one frame, by mode.
+"""Op codes of the requests that may be batched with others in one frame, by mode (`WRITE`, `READ`
+or `LOCAL`).
 
 Any other request is sent alone, because its response may be large, or because an older replica may
 not know it and would drop the whole frame. PUT_TTL may be batched, since the client checks the
@@ -48,8 +49,8 @@ class PendingRequest:
         "timeouts",
     )  # fmt: skip
     idle_sessions: list[list[Any]]
-    """The core's list of idle sessions, to which this request's session is returned if it is
-    abandoned. It is set when the request gets a session."""
+    """The client's list of sessions that no write is using, to which this request's session is
+    returned if it is abandoned. It is set when the request gets a session."""
 
     def __init__(
         self,

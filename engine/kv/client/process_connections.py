@@ -40,7 +40,9 @@ class ProcessConnections:
         """Held by the thread that is using the connection `direct`. Other callers do not wait for
         it; they use the shared connection instead."""
         self._is_interrupted = False
-        """Set if an exception, such as that of Ctrl-C, may have left `direct` in mid-step."""
+        """Set during each call on the connection `direct`. If it is still set at the next call, an
+        exception such as that of Ctrl-C has interrupted the last one, and the connection's state
+        may be inconsistent."""
         self._threads: list[ConnectionThread] = []
         """Threads of the shared connection. The last one is in use. An earlier one has failed, or
         was started at the same moment by a signal handler."""
@@ -50,8 +52,9 @@ class ProcessConnections:
         """Thread that polls `direct` while it is idle. It is started with the first request, so
         that an unused `Store` has neither sockets nor threads."""
         self._stepped_at: Nanos = 0
-        """Time of the last step of `direct`, as seen at the previous poll. If it has changed since,
-        requests are keeping the connection current."""
+        """Time at which the connection `direct` had last handled input or output, as of the
+        previous background poll. If it has changed since, requests are using the connection, so it
+        needs no poll."""
         # The threads do not refer to this object, so dropping the store can end them.
         weakref.finalize(self, _close_threads, self._threads, wait=False).atexit = False
 
@@ -97,8 +100,8 @@ class ProcessConnections:
         return outcome
 
     def _poll_direct(self) -> bool:
-        """Poll the direct connection for input, unless a request has used it since the last poll.
-        Return whether any input had arrived."""
+        """Poll `direct`, the connection that callers use in their own threads, for input, unless a
+        request has used it since the last poll. Return whether any input had arrived."""
         stepped_at, self._stepped_at = self._stepped_at, self.direct.core.now
         if stepped_at != self._stepped_at or not self._direct_lock.acquire(False):
             return False
@@ -115,7 +118,8 @@ class ProcessConnections:
                 self._close_direct()
 
     def thread(self) -> ConnectionThread:
-        """Return the thread of the shared connection. Raises ConnectionFailed after `close`."""
+        """Return the background thread whose connection serves watches and concurrent requests, and
+        start it if necessary. Raises ConnectionFailed after `close`."""
         if self._needs_thread():
             with self._start_lock:
                 if self._needs_thread():
@@ -136,8 +140,8 @@ class ProcessConnections:
         return not has_thread and not self._is_closed
 
     def close(self) -> None:
-        """End all requests and watches. A caller that is using the direct connection closes it
-        when it returns."""
+        """End all requests and watches. If a thread is in the middle of a request on the connection
+        `direct`, that thread closes it when the request returns."""
         self._is_closed = True
         self.direct.failure = CLOSED
         if self._poller is not None:

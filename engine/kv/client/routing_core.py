@@ -80,9 +80,9 @@ this cap, the wait lasts as long as the first group took to answer."""
 
 
 def _combine_requests(sends: list[Send]) -> list[Send]:
-    """Merge the request frames for the same server and mode into one message, so that the server
-    puts them all into one log entry. Frames beyond a total of `FRAME_BYTES` are sent separately
-    afterwards."""
+    """Return `sends` with the requests for the same server and of the same mode (write, read, …)
+    merged into one message, so that the server puts the writes into one log entry. Requests beyond
+    a total of `FRAME_BYTES` stay in messages of their own, after the merged ones."""
     frames: dict[tuple[Link, int], list[bytes]] = {}
     combined, rest, size = [], [], 0
     for send in sends:
@@ -112,9 +112,9 @@ def _partial_write_error(parts: Sequence[PendingRequest], first: EngineError) ->
 
 
 class WaitingCore(ClientCore):
-    """Core that only queues requests until the first shard configuration arrives, for a store that
-    is known to be sharded. It sends none of them, since a replica that has lost its data would
-    answer as an empty, unsharded store."""
+    """`ClientCore` that only queues requests until the first shard configuration arrives, for a
+    store that is known to be sharded. It sends none of them, since a replica that has lost its data
+    would answer as an empty, unsharded store."""
 
     def __init__(self, servers: Sequence[str], rng: Random) -> None:
         super().__init__(servers, rng)
@@ -165,8 +165,9 @@ class Wave:
 
     def holds(self, answered: dict[int, list[Event]], now: Nanos) -> bool:
         """Record that the shards in `answered` have responded, and return whether new requests must
-        still be held back. They are held even in the step with the last responses, since the tasks
-        that these wake have not submitted their next requests yet."""
+        still be held back. They are held to form one large batch. The result may be True even when
+        the last shard has just answered, since the tasks that waited for it have not submitted
+        their next requests yet."""
         if not self._awaited:
             return False
         if not self.hold_until and not self._awaited.isdisjoint(answered):
@@ -204,7 +205,8 @@ class RoutingCore:
         is used when the configuration arrives on the same connection."""
         self._cores: dict[int, ShardCore] = {}
         self._touched: set[int] = set()
-        """Shards whose cores have new input or requests, and so must run in the next step."""
+        """Shards whose `ShardCore` has new input or requests, and so must run in the next call of
+        `step`."""
         self._wake_at: dict[int, Nanos] = {}
         self._wave = Wave()
         self._fan_outs: list[FanOut] = []
@@ -252,7 +254,9 @@ class RoutingCore:
         return request
 
     def _needs_probe(self, request: PendingRequest) -> bool:
-        """Return whether a request has to wait until it is known if the store is sharded."""
+        """Return whether a request has to wait until it is known if the store is sharded. That
+        applies to a request that names the revisions of several shards, to a write that would span
+        shards, and to a write behind one that waits."""
         if has_packed_revision(request.command):
             return True
         if request.mode != WRITE:
@@ -374,8 +378,12 @@ class RoutingCore:
         self._fan_outs = waiting
 
     def _start_deletion(self, fan_out: FanOut) -> bool:
-        """Start deleting a range in all shards, after they have counted its keys. Return False if
-        `fan_out` is not such a count, if the count has failed, or if a shard has too many keys."""
+        """Continue a DELETE_RANGE in a sharded store: once every shard has counted its keys in the
+        range, send the deletion to all shards and return True.
+
+        Return False if `fan_out` is another request or already the deletion itself, or if a count
+        has failed. If a shard has too many keys, answer the request with TOO_MANY and return False.
+        """
         request, parts = fan_out.request, fan_out.parts
         if request.command[0] != commands.DELETE_RANGE or parts[0].command[0] != commands.RANGE:
             return False
@@ -407,7 +415,8 @@ class RoutingCore:
     # --- shards -----------------------------------------------------------------------------------
 
     def shard_core(self, shard: int) -> ShardCore:
-        """Return the core of a shard."""
+        """Return the `ShardCore` that sends the requests of `shard`, and create it at the first
+        call."""
         core = self._cores.get(shard)
         if core is None:
             assert self.configuration is not None
@@ -418,7 +427,8 @@ class RoutingCore:
         return core
 
     def touch(self, shard: int) -> None:
-        """Mark a shard's core as having new work, so that the next step runs it."""
+        """Note that `shard` has new requests or watches, so that the next call of `step` runs its
+        `ShardCore`."""
         self._touched.add(shard)
 
     def _route_watches(self) -> None:
@@ -537,7 +547,9 @@ class RoutingCore:
             routed.setdefault(shard, []).append(event)
 
     def _route_message(self, link: Link, message: Any, routed: dict[int, list[Event]]) -> None:
-        """Pass a message, or its parts, to the cores of the shards that it concerns."""
+        """Distribute a server's `message` to the shards that it concerns, by adding events to
+        `routed`. A response for several shards is split. Messages about groups, configurations,
+        watches and moved shards are handled at once instead."""
         kind = type(message)
         if kind is ClientResponse:
             frames: dict[int, list[bytes]] = {}

@@ -25,7 +25,8 @@ NOT_SERVED = "the group does not serve the shard"
 
 
 class ShardCore(ClientCore):
-    """Core for the requests and watches of one shard, which it sends to one group."""
+    """Client logic, without I/O, for the requests and watches of one shard. It sends them to the
+    group that is believed to serve the shard."""
 
     leader_cache: GroupReplicas
 

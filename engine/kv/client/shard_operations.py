@@ -74,15 +74,17 @@ def earlier_revision(first: int, second: int) -> int:
 
 
 def has_packed_revision(command: Command) -> bool:
-    """Return whether a command contains the revisions of all shards."""
+    """Return whether a command has a revision that combines those of all shards in one integer
+    (`pack_revisions`)."""
     if command[0] == commands.RANGE:
         return bool(command[4] > commands.INTEGER_MAX)
     return bool(command[0] == commands.COMPACT and command[1] > commands.INTEGER_MAX)
 
 
 def at_shard_revisions(command: Command, shard_count: int) -> list[Command]:
-    """Return a copy of a RANGE command for each shard. If the command reads at a packed revision of
-    all shards, each copy reads at its own shard's revision. Raises UsageError."""
+    """Return a copy of a RANGE command for each shard. If the command reads at a revision that
+    combines those of all shards (`pack_revisions`), each copy reads at its own shard's revision.
+    Raises UsageError."""
     revision = commands.revision_to_read(command)
     if revision is None:
         return [command] * shard_count
@@ -189,7 +191,8 @@ def _merge_lease(command: Command, answers: Sequence[Answer]) -> Answer:
     """Merge the shards' answers to the lookup, renewal or revocation of a lease.
 
     A lease that was granted in all shards, or before the store was sharded, must still exist in
-    every shard to be looked up or renewed. Otherwise the answer is NOT_FOUND with an explanation.
+    every shard to be looked up or renewed. If only some shards have it, the answer is NOT_FOUND
+    with an explanation.
     """
     found = [answer for answer in answers if answer[0] == commands.OK]
     rejected = [a for a in answers if a[0] not in (commands.OK, commands.NOT_FOUND)]

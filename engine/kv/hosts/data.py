@@ -181,7 +181,8 @@ def _move(source: str, target: str) -> None:
 
 
 class _Starter:
-    """Runs `FirstStart` with the sockets and the data directory of a replica."""
+    """Runs the check that a replica without data has never run before (`FirstStart`), with the
+    replica's sockets and data directory."""
 
     def __init__(
         self,
@@ -210,9 +211,10 @@ class _Starter:
         self._witness_problem = ""
 
     def _find_base(self) -> SnapshotMarker:
-        """Return the marker with which the replica's new log begins. It describes a restored backup
-        if there is one; otherwise it has only the founding members, or for an added replica no
-        members."""
+        """Return the first record of the replica's new log: the position after which it continues,
+        and the members at that point. If the host's folder has an initial snapshot, such as a
+        restored backup, they come from that. Otherwise the position is 0, and the members are the
+        founders, or none for a replica that was added later."""
         for path in filter(os.path.isdir, (self._restored, f"{self._member_dir.path}/log")):
             with closing(LocalDirectory(path)) as directory:
                 store = SnapshotStore(directory, GROUP)
@@ -242,9 +244,10 @@ class _Starter:
         return is_younger or not all(one.founder for one in self._own_group)
 
     def _is_witnessed(self, witness: Witness, stage: str) -> bool:
-        """Consult the rest of the sharded store before this replica advances to `stage`. Return
-        False if it cannot be reached yet. Raises RefusedError if it shows that this group has run
-        before, so that the replica has lost its data."""
+        """Return whether the rest of the sharded store, reached through `witness`, lets this
+        replica advance to `stage` of its first start; False if it cannot be reached yet. For
+        RUNNING, record the start there. For an earlier stage, raise RefusedError if this group has
+        run before, which means that the replica has lost its data."""
         try:
             if stage == RUNNING:
                 witness.record_start()
@@ -262,8 +265,9 @@ class _Starter:
         report: Callable[[str], None],
         witness: Witness | None,
     ) -> bool:
-        """Exchange start states with the other replicas until this one may run, and return True.
-        Return False if the cluster file changes first."""
+        """Ask the other replicas how far they are in their first start, until their replies allow
+        this one to run, and return True. Return False if the replicas in the cluster file change
+        first. Raises RefusedError if this replica has run before and lost its data."""
         environment, check = self._environment, self._check
         if self._replica.founder and check.stage == NEW:
             check.has_lost_data = self._file_shows_earlier_run()

@@ -88,8 +88,9 @@ class FirstStart:
         return [member for member in self._others if member not in self._replies]
 
     def next_stage(self) -> str:
-        """Return the stage (NEW, CHECKED or RUNNING) that the replies so far allow. The caller
-        records it on disk, and then sets `stage`."""
+        """Return the stage that the other replicas' replies so far allow: NEW (keep waiting),
+        CHECKED (no other founder was running, so this one has lost no data) or RUNNING (may start).
+        The caller records it on disk, and then sets `stage`."""
         if self.has_lost_data:
             return self.stage
         replies = self._replies.values()

@@ -228,8 +228,9 @@ class LockProtocol(Generic[S]):
             )
 
     def _take_claim(self, only: Claim | None = None) -> Claim | None:
-        """Remove and return this process's `Claim` on the lock, if any. If `only` is given and the
-        current claim is a different one, change nothing and return None."""
+        """Remove and return the record of this process's attempt to get or hold the lock, if any.
+        If `only` is given and the current attempt is a different one, change nothing and return
+        None."""
         if only is not None and self._own_claim() is not only:
             return None
         self.__set_token(0)
@@ -301,9 +302,10 @@ class LockProtocol(Generic[S]):
     def _next_possible_key(
         self, prefix: bytes, last: bytes, shard: bytes | None, seconds: float | None
     ) -> Steps[bytes | None]:
-        """Return the next key after `last` that could be in the lock's queue, or None. Lock keys
-        are named after leases, so the list of leases lets the search skip the program's own keys
-        with the same prefix, of which there may be millions."""
+        """Return the key after `last` at which to continue the search for the keys of the lock's
+        holder and waiters, or None if there can be no more. Each such key is `prefix` plus a lease
+        id. So listing the leases lets the search skip the program's own keys with the same prefix,
+        of which there may be millions."""
         lowest = min(lowest_lease_after(prefix, last), commands.INTEGER_MAX - commands.AFTER_ID)
         request = operations.leases_after(max(0, lowest - 1))
         try:
@@ -347,9 +349,10 @@ class LockProtocol(Generic[S]):
     def _wait_for_deletion(
         self, key: bytes, revision: int | None, claim: Claim, deadline: float | None
     ) -> Steps[None]:
-        """Wait until `key` changes after `revision`, or until its events are compacted, so that the
-        caller must check the queue again. Keep this client's lease alive meanwhile. Raises
-        NotAcquired at `deadline`."""
+        """Wait until `key`, that of the client ahead in the lock's queue, changes after `revision`.
+        Also return if the history no longer has the events since then. In both cases the caller
+        must check the queue again. Keep this client's lease alive meanwhile. Raises NotAcquired at
+        `deadline`."""
         while revision is not None:
             seconds = self.ttl * (1 - RENEW_BELOW_SHARE)
             if deadline is not None:
@@ -365,7 +368,7 @@ class LockProtocol(Generic[S]):
 
     def _describe_holder(self, own: Claim) -> Steps[str]:
         """Describe the current holder by its value and token, for an error message. Return "others"
-        if they are unknown."""
+        if the holder cannot be read, has no value, or is the caller's `own` attempt."""
         with suppress(EngineError):
             found = yield from self._holder(HOLDER_SECONDS)
             if found is not None and found.value and found.key != own.key:
@@ -388,7 +391,8 @@ class LockProtocol(Generic[S]):
         return queue.keys[0] if queue.keys else None
 
     def _read_key(self, key: bytes, lease: int, seconds: float | None) -> Steps[KeyValue | None]:
-        """Return a key of the lock with its value, or None if it has left the queue."""
+        """Read `key`, which belongs to a holder or waiter of the lock. Return None if it no longer
+        exists with this `lease`."""
         page: Page = yield Run(operations.page(key, None), seconds)
         return next((row for row in page.found if row.lease == lease), None)
 

@@ -34,8 +34,8 @@ def is_lock_key(prefix: bytes, row: KeyValue) -> bool:
 
 
 def lowest_lease_after(prefix: bytes, key: bytes) -> int:
-    """Return the smallest lease id whose lock key could sort after `key`, or a lower number. `key`
-    is any key that starts with the lock's `prefix`."""
+    """Return a lower bound on the lease ids whose lock keys (`prefix` plus the id in 16 hex digits)
+    sort after `key`. `key` is any key that starts with `prefix`."""
     digits = _DIGITS.match(key, len(prefix))
     assert digits is not None
     return int(digits[0].ljust(16, b"0"), 16)

@@ -111,11 +111,13 @@ class Budget(Record):
 
 
 class Admission:
-    """Enforces the quota on a replica.
+    """Enforces the quota on a replica. Every replica calls `check` once the time `check_at` is
+    reached.
 
-    Every replica calls `check` once the time `check_at` is reached. The leader also subtracts the
-    size of each batch of writes from `credit`. When that becomes negative, it calls `needs_guard`,
-    and if necessary builds the entry with `guard`.
+    `credit` is the number of bytes that can surely be written without exceeding the quota, and the
+    leader subtracts each batch of writes from it. When it becomes negative, the leader calls
+    `needs_guard`. If that returns True, it builds the log entry with `guard`, which adds commands
+    that make the replicas refuse what does not fit.
     """
 
     def __init__(self, handler: MachineHolder) -> None:
@@ -124,8 +126,8 @@ class Admission:
         self.credit = self._renewals = 0
         self.check_at: Nanos = 0
         self._leading_frames = 0
-        """Number of frames that `guard` inserted before the clients' frames in its last entry.
-        Their answers are not sent to clients."""
+        """Number of the leader's own commands that `guard` put before the clients' requests in its
+        last log entry. Their answers are not sent to clients."""
         self._refused_room: int | None = None
         """Free bytes of the quota at the time when a write was last refused, or None. While it is
         set, the store is reported as full; it is reset once there is clearly more room."""
@@ -153,8 +155,9 @@ class Admission:
     # --- writes -----------------------------------------------------------------------------------
 
     def needs_guard(self, size: int) -> bool:
-        """Return whether writes of `size` bytes could exceed the quota or the limit of the history,
-        so that their entry must be built with `guard`. If not, renew `credit`."""
+        """Return whether writes of `size` bytes could exceed the quota, or the event history is
+        above its limit. Their log entry must then be built with `guard`, which enforces both.
+        Otherwise set `credit` to the bytes that may be written before the next call."""
         budget = self.budget()
         usage, self.credit = budget.usage, 0
         safe_size = min(budget.room, budget.stored - usage.size) // GROWTH_MAX
@@ -170,11 +173,12 @@ class Admission:
         return False
 
     def guard(self, batch: Frames) -> tuple[Frames, int]:
-        """Build the frames of a log entry that enforces the quota: commands that lower the shards'
-        limits, then client frames from `batch`, then commands that restore the limits. Return the
-        frames, and how many were taken from `batch`.
+        """Build the contents of a log entry that enforces the quota. It has commands that lower
+        each shard's size limit to the space left, then the clients' requests from the start of
+        `batch`, then commands that restore the limits. Return these as frames (encoded batches of
+        requests), and how many items were taken from `batch`.
 
-        No earlier entry that changes limits may be waiting to be applied.
+        Call it only after all earlier entries that change limits have been applied.
         """
         budget, served = self.budget(), self._handler.served_machines()
         size_max = min(ENTRY_BYTES_MAX, budget.capacity // 16, budget.disk_quota // 16)
@@ -214,8 +218,9 @@ class Admission:
         return frames
 
     def client_answers(self, answers: list[bytes], count: int) -> list[bytes]:
-        """Select the answers to the `count` client frames from all `answers` of the last entry that
-        `guard` built. Also note whether a write was refused for lack of space."""
+        """Return the `count` items of `answers` that go to clients. `answers` belongs to the last
+        log entry that `guard` built, and so also answers the leader's own commands before and after
+        the clients' requests. Also note whether a write was refused for lack of space."""
         answers = answers[self._leading_frames : self._leading_frames + count]
         if any(_NO_SPACE in answer for answer in answers):
             self._refused_room, self.check_at = self.budget().room, 0

@@ -77,12 +77,14 @@ class Deadlines:
         check, is reached."""
         self.caught_up_term, self.idle_interval = 0, IDLE_INTERVAL
         self.is_entry_wanted = False
-        """Set while a read waits for an entry that is not proposed yet."""
+        """Set while a read waits for a log entry that makes overdue keys expire, and that entry is
+        not proposed yet."""
         self._idle = (-1, 0)
         """The applied index at the last check, and the time when it was first seen. They show for
         how long the store has been idle."""
         self._entry_count = 0
-        """Number of entries that `step` has proposed so far. Only one is in flight at a time."""
+        """Number of log entries that `step` has proposed so far to make keys expire. Only one is in
+        flight at a time."""
         self._proposed = (0, 0)
         """Term and index of the last entry that `step` has proposed."""
 
@@ -93,8 +95,9 @@ class Deadlines:
         return self._entry_count + 1
 
     def is_served(self, ticket: int) -> bool:
-        """Return whether a read can stop waiting for the entry that `request_entry` gave this
-        ticket for: the entry is applied, or this replica cannot append it."""
+        """Return whether a read that has met an overdue key can stop waiting for the log entry that
+        expires it. That is so once the entry is applied, or if this replica cannot append it.
+        `ticket` is the result of `request_entry`."""
         if ticket < self._entry_count or not self._can_append():
             return True
         return ticket == self._entry_count and not self._is_in_flight()

@@ -24,15 +24,16 @@ from engine.wire.codec import register_message
 
 OPENING = "the disks are full, and their reserve is being opened for deletions"
 DATA_MIN = 1 << 18
-"""Deletions may use the log's reserve only if the store has held more than this many bytes of data.
-Even the smallest quota is above this size."""
+"""On a full disk, deletions may use the log space that is reserved for terms and votes only if the
+store has held more than this many bytes of data. Even the smallest quota is above this size."""
 OPENING_TIMEOUT: Nanos = 2 * SECOND
-"""Time for which clients are told to retry a deletion while the members open their reserves. After
-it, the deletion is refused, since too few members have reserve space left."""
+"""Time for which clients are told to retry a deletion on full disks, while the members make their
+reserved log space available. After it, the deletion is refused, since too few members have such
+space left."""
 OPEN_DURATION: Nanos = 3 * SECOND
 CLOSING_DURATION: Nanos = SECOND // 2
-"""Time after the reserve closes during which the leader still admits only deletions, so that all
-members have closed theirs before other writes arrive."""
+"""Time for which the leader still admits only deletions after it has stopped using the reserved log
+space. By then all members have stopped too, so that other writes cannot use up that space."""
 
 
 @register_message(219)
@@ -73,8 +74,8 @@ class DeletionReserve:
 
     def on_refused(self, requests: Frames, now: Nanos) -> Frames:
         """Handle writes that were refused because the disks are full. If there are deletions among
-        them, open the reserve and tell their clients to retry. Return the requests that the caller
-        still has to refuse."""
+        them, let the group use its reserved log space, and for up to `OPENING_TIMEOUT` tell their
+        clients to retry. Return the requests that the caller still has to refuse."""
         if not self._has_had_data:
             return requests
         deletions, others = _split(requests)
@@ -100,8 +101,9 @@ class DeletionReserve:
         self._handler.replica.space.open_reserve()
 
     def step(self, now: Nanos) -> list[Propose]:
-        """Close the reserve when its time is over. If a snapshot would fit on the disk only without
-        the event history, return a proposal that drops the history."""
+        """Stop using the reserved log space for deletions once `OPEN_DURATION` has passed. On the
+        leader, if a snapshot would fit on the disk only without the event history, return a
+        proposal that drops the history."""
         handler, replica = self._handler, self._handler.replica
         if self.is_open and now >= self._opened_at + OPEN_DURATION:
             replica.space.close_reserve()

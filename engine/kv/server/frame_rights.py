@@ -20,7 +20,7 @@ CONTROLLER_NEEDS_ADMIN = (
     "this key has the role client, but only the admin's key may change the shard controller"
 )
 _SEND_ALONE = commands.TOO_LARGE, "answer"
-"""Answer that makes a client of any release resend the request in a frame of its own."""
+"""Answer that makes a client of any release resend the request alone, not batched with others."""
 
 
 def _mask(role: str) -> int:
@@ -111,11 +111,13 @@ def refusal_frame(frame: bytes, reason: str) -> bytes | None:
 
 
 def newer_operation_refusal(frame: bytes) -> bytes | None:
-    """Build the answer to a frame of writes that the state machine has dropped because of an
-    operation too new for the group. Return None if the frame has no operation above format level 1.
+    """Build the answer to `frame`, a batch of writes that the state machine has dropped because one
+    operation is too new for the group's format level. Return None if the frame is malformed, or has
+    only operations of level 1.
 
-    The new operations are refused, even if this release does not know them. The client is made to
-    resend the other requests, since an earlier attempt may have carried them out.
+    The answer refuses the new operations, even those that this release does not know. It makes the
+    client resend the other requests instead of refusing them, since an earlier attempt may have
+    carried them out.
     """
     message = unpack_frame(frame)
     if not _is_frame(message):

@@ -22,7 +22,8 @@ SESSION_SAMPLES = 256
 
 
 class ShardHolder(Protocol):
-    """Part of the request handler that `limit_use_figures` uses to reach the served shards."""
+    """Interface of the request handler through which `limit_use_figures` reaches the shards that
+    the replica serves."""
 
     store: ReplicatedStore
 

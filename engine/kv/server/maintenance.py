@@ -39,9 +39,9 @@ class SnapshotStream:
         self.has_ended = False
 
     def read(self, offset: int) -> bytes:
-        """Return up to `CHUNK_BYTES` of the snapshot at `offset`. The offset must lie in the part
-        that was encoded last, or at its end, which encodes the next part. Any other offset returns
-        b""."""
+        """Return up to `CHUNK_BYTES` of the snapshot at `offset`. Only one part of the snapshot is
+        in memory at a time, and reading at its end encodes the next part. An offset outside the
+        current part returns b"", as does the end of the snapshot."""
         if offset == self._offset + len(self._part):
             self._part, self._offset = next(self._parts, b""), offset
             self.has_ended = not self._part

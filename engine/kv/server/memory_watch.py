@@ -99,7 +99,9 @@ class MemoryWatch:
     # --- reports ----------------------------------------------------------------------------------
 
     def due_report(self, member: int, now: Nanos) -> MemoryReport | None:
-        """Return the report for the other members if it has changed or has to be repeated."""
+        """Return the message with which this replica, `member`, reports its usable memory to the
+        others. Return None if the memory is not measured, or if it has hardly changed and the last
+        report is recent."""
         memory = self.own.memory
         has_changed = abs(memory - self._reported_memory) > memory >> 6
         if self._measure is None or not (has_changed or now >= self._report_at):

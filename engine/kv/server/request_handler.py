@@ -172,8 +172,9 @@ class KvRequestHandler(RequestHandler):
         self._confirmed_reads: Frames = []
         """Reads of a confirmed round that the next iterations answer."""
         self._read_ticket = 0
-        """Ticket from `Deadlines.request_entry` if the confirmed reads met an overdue key and wait
-        for the entry that expires it; otherwise 0."""
+        """Nonzero while the confirmed reads wait for a log entry that expires a key which they have
+        found overdue. It is the number that `Deadlines.request_entry` has returned for that entry.
+        """
         self._response_header = b""
         self._time_base: tuple[int, Nanos, Nanos] = (0, 0, 0)
         """Reference point for `replicated_time`: (term, replicated time, local time at that
@@ -279,7 +280,8 @@ class KvRequestHandler(RequestHandler):
 
     def _propose_guarded(self, batch: Frames, time: Nanos) -> Iterator[Propose]:
         """Propose a log entry that enforces the quota (`Admission.guard`), with as many requests of
-        `batch` as fit. Put the others back into the queue."""
+        `batch` as fit. Put the others back into the queue. A new leader that has not yet applied an
+        entry of its own term rejects the whole batch instead."""
         raft = self.replica.raft
         if raft.log.term(self.replica.applied_index) != raft.term:
             self.reply_rejected(batch, NEW_LEADER, raft.node_id, unknown=False)
@@ -364,9 +366,9 @@ class KvRequestHandler(RequestHandler):
         return raft_events
 
     def _recover_disks(self, now: Nanos) -> list[Any]:
-        """Run `DiskRecovery`: announce this member to the others if the group may not know it. On
-        the leader, return the membership change that replaces a member which has lost its disk, if
-        one is due."""
+        """Run `DiskRecovery`: announce this member's ID and address to the others if the group may
+        not know them. On the leader, return the membership change that replaces a member which has
+        lost its disk, if one is due."""
         raft = self.replica.raft
         for link, message in self.disk_recovery.announcements(raft, now):
             self.send(link, message)
@@ -520,8 +522,8 @@ class KvRequestHandler(RequestHandler):
 
     def _answer_reads(self) -> None:
         """Answer the reads that a read-index round has confirmed, up to `ITERATION_ANSWER_BYTES`.
-        If one of them meets an overdue key, request an entry that expires it, and answer after that
-        entry."""
+        If one of them finds a key whose time to live has run out since the last log entry, request
+        an entry that expires the key, and answer once that is applied."""
         store, clock = self.store, None
         if store.next_deadline() is not None and self._is_leader:
             if self.deadlines.are_overdue():
@@ -571,8 +573,9 @@ class KvRequestHandler(RequestHandler):
         self._answer("write_requests" if are_writes else "read_requests", frames, answers)
 
     def _on_dropped(self, frames: Frames) -> None:
-        """Handle frames that the state machine has dropped. Send a refusal if a frame has an
-        operation too new for the group's format level, and count the others as malformed."""
+        """Handle `frames` (batches of requests) that the state machine has not carried out because
+        it could not accept their format. Send a refusal if a frame has an operation too new for the
+        group's format level, and count the others as malformed."""
         for link, frame in frames:
             if (refusal := newer_operation_refusal(frame)) is None:
                 self.malformed += 1

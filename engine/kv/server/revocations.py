@@ -51,8 +51,9 @@ class Revocations:
         return [request for request, _ in ready], [answer for _, answer in ready]
 
     def release(self, served: Machines) -> tuple[Frames, list[bytes], Frames]:
-        """Return the held frames whose leases now have no keys left, and their answers. The third
-        result lists held frames whose shard has moved to another group, so that their outcome is
+        """Return the answers that no longer have to be held back, as (requests, their answers,
+        moved requests). The first two belong to revocations whose leases now have no keys left. The
+        moved requests are those whose shard is no longer among `served`, so that their outcome is
         unknown."""
         held, self.held = self.held, []
         frames, answers, moved = [], [], []

@@ -40,14 +40,16 @@ Frames = Sequence[tuple[Link, bytes]]
 
 
 class Arrivals:
-    """Arrival times of waiting frames: `counts[n]` frames had arrived by `times[n]`."""
+    """Arrival times of the frames (batches of requests) in a queue: `counts[n]` frames had arrived
+    by `times[n]`."""
 
     def __init__(self) -> None:
         self.counts: list[int] = []
         self.times: list[Nanos] = []
 
     def add(self, count: int, now: Nanos) -> None:
-        """Record that `count` frames are waiting now."""
+        """Record that the queue has grown to `count` frames (batches of requests) by the time
+        `now`."""
         if self.times and (count == self.counts[-1] or now - self.times[-1] < TIME_RESOLUTION):
             self.counts[-1] = count
         elif count:
@@ -68,7 +70,7 @@ class InFlight:
         self.index = 0
         self.synced_at: Nanos = 0
         self.done_count = 0
-        """Number of completed frames."""
+        """Number of frames (batches of requests) that have been answered."""
 
     def arrived_at(self, n: int) -> Nanos:
         """Return the arrival time of a frame that is not answered yet; `n` = 0 is the first such
@@ -78,7 +80,8 @@ class InFlight:
         return times[position] if position < len(times) else self.sent_at
 
     def count_before(self, time: Nanos) -> int:
-        """Return the number of uncompleted frames that arrived before this time."""
+        """Return how many frames (batches of requests) arrived before `time` and are not answered
+        yet."""
         position = bisect_left(self.arrivals.times, time)
         return max(0, self.arrivals.counts[position - 1] - self.done_count) if position else 0
 
@@ -129,7 +132,8 @@ class SlowLog:
         """Latencies of all answered requests."""
 
     def on_arrivals(self, writes: int, reads: int) -> None:
-        """Record how many frames are waiting now."""
+        """Record how many frames (batches of requests) of `writes` and of `reads` are queued now.
+        Those that are new count as having arrived now."""
         self.writes.add(writes, self.now)
         self.reads.add(reads, self.now)
 
@@ -142,8 +146,9 @@ class SlowLog:
         self.read_round, self.reads = InFlight(self.reads, self.now), Arrivals()
 
     def on_entry_progress(self, index: int, synced_index: int) -> None:
-        """Record the `index` of the log entry in flight. Once `synced_index` has reached it, also
-        record the time, as that at which the entry was on this replica's disk."""
+        """Record the `index` of the log entry whose writes are being timed. If `synced_index` has
+        just reached it, also record the current time as the moment at which the entry was on this
+        replica's disk."""
         entry = self.entry
         entry.index = index
         if not entry.synced_at and synced_index >= index:
@@ -209,10 +214,12 @@ class SlowLog:
         ended: str,
         now: Nanos,
     ) -> None:
-        """Add an entry for the slow requests of a batch.
+        """Add one record to the slow log for those requests in `frames` that took longer than the
+        threshold.
 
-        The entry has their count and the details of the first one that is not a retry of an already
-        logged request. Malformed frames, which have an empty answer, are not counted.
+        The record has their count and the details of the first one that is not a retry of an
+        already logged request; if all are retries, no record is added. Malformed frames, which have
+        an empty answer, are not counted.
         """
         late_positions = range(min(in_flight.count_before(now - self.threshold), len(frames)))
         slow = [position for position in late_positions if answers is None or answers[position]]

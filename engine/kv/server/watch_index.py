@@ -38,7 +38,8 @@ class ClientWatches:
         listed in the next one."""
 
     def start_reports(self, number: int) -> None:
-        """Begin a new series of progress reports."""
+        """Start sending this client `WatchProgress` reports anew, under the request `number`. The
+        first one lists all its watches."""
         self.report, self.changed = WatchProgress(0, number, -1, -1, ()), set(self.watches)
 
     def on_changed(self, number: int) -> None:
@@ -65,7 +66,8 @@ class ClientWatches:
 
 class Watcher:
     """One watch of a client, on the server. `watched_range` is its entry in the `WatchIndex`, or
-    None while it is catching up or has no credit."""
+    None while it is catching up with past events, or while its client accepts no further messages.
+    """
 
     __slots__ = ("after", "client", "credit", "end", "notified", "number", "start", "watched_range")
 
@@ -109,8 +111,9 @@ class WatchIndex:
         """Distinct lengths of the prefixes under which watched ranges are stored, sorted. A changed
         key is looked up once for each length."""
         self.abandoned_at = 0
-        """Revision up to which the watches in this index had received all events when the index was
-        replaced. An index is replaced if events are compacted before they were dispatched."""
+        """Revision up to which the watches in this index had been sent all events, when the server
+        gave the index up for a new one. It does that if the history discards events before they
+        were passed to the watches."""
 
     def __bool__(self) -> bool:
         return bool(self.keys or self._ranges)
@@ -167,8 +170,10 @@ class WatchIndex:
             self.prefix_lengths = tuple(sorted([size for size, count in counts.items() if count]))
 
     def candidate_ranges(self, key: bytes) -> Iterator[tuple[WatchedRange, bool]]:
-        """Yield each watched range whose common prefix matches `key`, together with whether it
-        really contains the key. Misses are yielded too, so that the caller can count the work."""
+        """Yield the watched ranges that may contain `key`, each with whether it really does. A
+        range may contain the key if the key begins with the prefix that all keys of the range
+        share. Ranges that do not contain it are yielded too, so that the caller can count the work.
+        """
         for length in self.prefix_lengths:
             if length > len(key):
                 return
@@ -191,8 +196,8 @@ def common_prefix(start: bytes, end: bytes) -> bytes:
 # --- recent changes -------------------------------------------------------------------------------
 
 RECENT_KEYS_MIN = 20_000
-"""Number of keys at which `RecentChanges` starts a new generation. Once it has filled up, it
-remembers at least this many keys."""
+"""Number of keys at which `RecentChanges` drops the older of its two dicts and starts a new one.
+From then on it remembers at least this many keys."""
 
 
 class RecentChanges:
@@ -206,17 +211,17 @@ class RecentChanges:
         """Changes up to this revision are unknown."""
         self._older: dict[bytes, int] = {}
         self.newer = {event[2]: event[0] for event in events}
-        """Revision of the last change of each key in the newer generation.
+        """Revision of the last change of each key that has changed since `rotate` last started this
+        dict.
 
         For speed, the caller updates this dict directly. It must call `rotate` regularly.
         """
         self._newer_since = since
 
     def rotate(self, revision: int) -> None:
-        """Start a new generation and drop the older one if the newer generation is full.
-
-        All changes up to `revision` must already be recorded.
-        """
+        """If the dict `newer` has `RECENT_KEYS_MIN` keys, forget the changes that precede it and
+        start a new dict, so that the table stays small. All changes up to `revision` must already
+        be recorded."""
         if len(self.newer) >= RECENT_KEYS_MIN:
             self.known_after = self._newer_since
             self._older, self.newer = self.newer, {}

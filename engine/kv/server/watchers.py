@@ -52,7 +52,8 @@ REVISION_BYTES_MAX = FRAME_BYTES_MAX
 appends to long values can exceed it. The affected watches are then cancelled as if the revision
 were compacted, and their clients read the keys again."""
 PENDING_MAX = 1 << 16
-"""Maximum number of undelivered events; while there are more, no further events are dispatched."""
+"""Maximum number of events that were assigned to watches but not sent yet. At this number, no
+further events are read from the history."""
 STEPS_MAX = 8_000
 """Budget for the work on watches in one iteration of the event loop, in steps of about 0.1 µs."""
 LAST_ITERATIONS_MAX = 128
@@ -62,17 +63,18 @@ EVENT_STEPS, START_STEPS, NOTIFY_STEPS, REMOVE_STEPS = 2, 20, 100, 5
 """Costs that are charged to the budget `STEPS_MAX`: for dispatching or examining an event, starting
 a watch, sending a message, and removing a watch."""
 MANY_WAITING = 64
-"""If at least this many watches wait to catch up, it pays to build `RecentChanges` from the history
-once, instead of scanning the history for each."""
+"""Number of watches waiting for past events from which it pays to build a table of each key's last
+change (`RecentChanges`), instead of scanning the event history for each watch."""
 KEY_STEPS = 8
 """Cost, charged to the budget `STEPS_MAX`, of examining one key when a watch catches up by checking
 its keys instead of the event history."""
 REPORTS_PER_HISTORY = 4
-"""Number of progress reports that a client is sent in the time in which new events replace the
-whole event history. They keep the position of a quiet watch ahead of compaction."""
+"""Number of `WatchProgress` reports that a client is sent in the time in which new events replace
+the whole event history. Without them, a watch that gets no events would resume from a revision that
+the history has discarded."""
 REPORT_REVISIONS_MIN = 64
-"""Number of revisions that each client beyond the first adds to the minimum distance between two
-rounds of progress reports. With many clients, reports thus become rarer."""
+"""Minimum number of revisions between two `WatchProgress` reports to all clients, for each client
+beyond the first. With many clients, reports thus become rarer."""
 
 WatchMessage: TypeAlias = WatchEvents | WatchProgress
 WireEvent: TypeAlias = tuple[int, bytes, bool, bytes, int, int]
@@ -96,8 +98,8 @@ class Notification:
 
 
 class Watchers:
-    """All watches on a replica. A watch is sent messages only while it has credit from its client.
-    Call `notifications` once in each loop iteration."""
+    """All watches on a replica. A watch is sent messages only up to the number that its client has
+    allowed (its credit). Call `notifications` once in each loop iteration."""
 
     def __init__(self, state_machine: KvStateMachine) -> None:
         self._state_machine = state_machine
@@ -106,7 +108,8 @@ class Watchers:
         """Number of watches."""
         self._index = WatchIndex()
         self._dispatched_revision = 0
-        """Revision up to which events were dispatched to the watches in `_index`."""
+        """Revision up to which the events of the history have been assigned to the watches that are
+        up to date (`_index`). They may not have been sent yet."""
         self._recent_changes = RecentChanges(0, ())
         self._catching_up: deque[Watcher] = deque()
         """Watches that are not in `_index` yet, because they first have to catch up to
@@ -117,8 +120,9 @@ class Watchers:
         self._notification: Notification | None = None
         self._disconnected: list[ClientWatches] = []
         self._missed_events: list[ClientWatches] = []
-        """Clients with watches that were left behind in a replaced index, because events were
-        compacted before they were dispatched. Those watches have to catch up again."""
+        """Clients whose watches may have missed events, because the history discarded them before
+        they were assigned to watches. Those watches are still in an old `WatchIndex`, and have to
+        catch up again."""
         self._reports_due: dict[ClientWatches, None] = {}
         self._reported_revision = 0
         """Revision at which the last round of progress reports to all clients was scheduled."""
@@ -216,8 +220,9 @@ class Watchers:
             yield from self._report_progress()
 
     def last_reports(self) -> Iterator[tuple[Link, WatchMessage]]:
-        """Yield a progress report for every client, before all watches are cancelled. A report
-        covers only watches that are up to date, so the remaining work is done first."""
+        """Yield each client's final `WatchProgress`, before all watches are cancelled, so that they
+        can resume from a recent revision. Such a report covers only watches that are up to date, so
+        pending event messages are yielded first."""
         for _ in range(LAST_ITERATIONS_MAX):
             if self.busy:
                 yield from self.notifications()
@@ -241,7 +246,8 @@ class Watchers:
     # --- event dispatch ---------------------------------------------------------------------------
 
     def _dispatch_events(self) -> None:
-        """Dispatch new events to the matching watches, by complete revisions."""
+        """Read new events from the history, and queue each for the up-to-date watches of its key.
+        The events of one revision are always handled together."""
         state_machine, history = self._state_machine, self._state_machine.history
         if not self._index:
             if self._catching_up and self._dispatched_revision < state_machine.revision:
@@ -286,17 +292,15 @@ class Watchers:
         self._pending_events += 1
 
     def _reset_index(self) -> None:
-        """Skip ahead to the current revision without dispatching events, and forget the recent
-        changes. Call this only while no watch is in the index."""
+        """Skip the events up to the current revision without assigning them to watches, and clear
+        the table of recently changed keys. Call this only while `_index` has no watches."""
         self._dispatched_revision = self._state_machine.revision
         self._recent_changes = RecentChanges(self._dispatched_revision, ())
 
     def _load_recent_changes(self) -> None:
-        """Rebuild the table of recent changes from the event history if that makes it reach further
-        back.
-
-        All watches that are catching up share this table.
-        """
+        """Rebuild the table of each key's last change (`RecentChanges`) from the event history, if
+        it then reaches further back. New and resumed watches use this table to avoid scanning the
+        history."""
         history = self._state_machine.history
         end = history.position_after(self._dispatched_revision)
         start = max(history.head, end - RECENT_KEYS_MIN)
@@ -306,16 +310,18 @@ class Watchers:
             self._steps_left -= EVENT_STEPS * (end - start)
 
     def _mark_missed(self) -> None:
-        """Start a new, empty index after events were compacted before they could be dispatched.
-        Drop the pending events, and queue all clients so that their watches catch up again."""
+        """Handle events that the history has discarded before they were assigned to watches. Start
+        an empty `WatchIndex`, drop the unsent events, and queue all clients so that their watches
+        catch up again."""
         self._index.abandoned_at = self._complete_revision()
         self._index, self._notification = WatchIndex(), None
         self._ranges_with_events, self._pending_events = deque(), 0
         self._missed_events = list(self._clients.values())
 
     def _recover_missed(self, client: ClientWatches) -> None:
-        """Move the watches of a client that were left behind in a replaced index to the queue of
-        watches that have to catch up."""
+        """Move the watches of `client` that may have missed events to the queue of watches that
+        have to catch up. They are those that are still in a `WatchIndex` which `_mark_missed` has
+        replaced."""
         if not client.connected:
             return
         for watch in client.watches.values():
@@ -329,7 +335,8 @@ class Watchers:
     # --- progress ---------------------------------------------------------------------------------
 
     def _complete_revision(self) -> int:
-        """Return the revision up to which the watches in the index were sent all events."""
+        """Return the revision up to which all events have been sent to the watches that are up to
+        date (`_index`)."""
         unsent = [one.pending_events[0][0] for one in self._ranges_with_events]
         if self._notification is not None:
             unsent.append(self._notification.first_revision)
@@ -358,7 +365,9 @@ class Watchers:
 
     def _catch_up(self, watch: Watcher) -> Iterator[tuple[Link, WatchEvents]]:
         """Send a new or resumed watch the past events that it lacks, as many as one scan of the
-        history finds. Add it to the index once it is up to date; otherwise queue it again."""
+        history finds. If it is then up to date, add it to `_index`, so that it gets new events;
+        otherwise queue it again. Do neither if it was cancelled, or its client accepts no further
+        messages."""
         client = watch.client
         if client.watches.get(watch.number) is not watch or not client.connected:
             return
@@ -375,8 +384,8 @@ class Watchers:
             self._catching_up.append(watch)
 
     def _is_unchanged(self, watch: Watcher) -> bool:
-        """Advance a watch as far as its keys are known to be unchanged, without reading the
-        history. Return whether it has caught up."""
+        """Advance `watch.after` past the revisions in which its keys are known not to have changed,
+        without scanning the event history. Return whether the watch is then up to date."""
         if watch.end is None and self._is_key_unchanged(watch):
             return True
         state = self._state_machine

@@ -13,8 +13,8 @@ from collections import deque
 from operator import itemgetter
 
 RUN_KEYS = 1024
-"""Number of old deletions that are summarized together, as one run, by the prefixes of their
-keys."""
+"""Number of old deletions that are replaced together by one summary, which keeps only prefixes of
+their keys."""
 RUN_PREFIXES = 32
 """Maximum number of key prefixes that summarize one run of `RUN_KEYS` deletions."""
 PREFIX_BYTES_MAX = 128
@@ -36,8 +36,8 @@ class Deletions:
         each key prefix the revision of its last deletion."""
 
     def add(self, revision: int, key: bytes, compacted: int) -> None:
-        """Record that `key` was deleted at `revision`. Deletions up to the revision `compacted` may
-        now be reduced to prefixes."""
+        """Record that `key` was deleted at `revision`. To save memory, keys that were deleted up to
+        the revision `compacted` may be replaced by their common prefixes."""
         recent = self._recent
         recent.append((revision, key))
         if len(recent) > RUN_KEYS and recent[RUN_KEYS][0] <= compacted:

@@ -28,9 +28,9 @@ class ExpiredKeys:
         over the deadlines in the store's replicated time, and one over those in Unix time."""
 
     def collect(self, leases: LeaseTable, rows: RowTable, time: Nanos, count_max: int) -> bool:
-        """Add the keys of further leases that have ended, and return whether the index is now
-        complete. One call handles up to `count_max` leases that ended by their ttl, and as many
-        that ended at a Unix time."""
+        """Add the keys of leases that have ended by `time`, continuing where the last call stopped.
+        Return whether all expired keys are now in this set. One call handles up to `count_max`
+        leases that ended by their ttl, and as many that ended at a Unix time."""
         self.is_started = True
         relative = leases.deadlines_until(time, self._last_deadline, count_max)
         absolute = rows.deadlines_until(rows.passed_at, self._last_unix_deadline, count_max)

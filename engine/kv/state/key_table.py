@@ -35,7 +35,7 @@ HEAD_BYTES_MAX = 32
 """Maximum number of bytes before the value of a record."""
 
 STEP_KEYS = 2048
-"""Number of keys that one snapshot step examines."""
+"""Maximum number of keys that a `SnapshotIterator` examines in one call of `read_packed`."""
 _SPAN_KEYS = 256
 
 
@@ -196,8 +196,8 @@ class KeyTable:
 
     def overwrite_hook(self, revision: int) -> Callable[[bytes, bytes | None], None]:
         """Return a function that saves a key's old record for running snapshots, like `preserve`
-        but faster. The kernel for puts calls it. It may be used only if the key stays in the table,
-        with a record modified after `revision`."""
+        but faster. The compiled `execute_puts` calls it before it overwrites a key. Use it only for
+        writes at revisions after `revision`, and never for a deletion."""
         for snapshot in self.snapshots:
             snapshot.revision = min(snapshot.revision, revision)
         return self._preserve_overwritten
@@ -227,9 +227,9 @@ class SnapshotIterator:
         """Old records of the keys that changed since the start; b"" if the key did not exist. Each
         has an extra byte appended, to distinguish an empty record from a missing key."""
         self.overwritten: dict[bytes, bytes | None] = {}
-        """Old records of the keys that the kernel for puts has overwritten. A plain dict suffices:
-        these keys are still in the table, where the scan recognizes them by a mod revision after
-        `revision`. A record in `_preserved` takes precedence."""
+        """Old records of the keys that the compiled `execute_puts` has overwritten. A plain dict
+        suffices: these keys are still in the table, where the scan recognizes them by a mod
+        revision after `revision`. A record in `_preserved` takes precedence."""
         self.revision = (1 << 64) - 1
 
     def preserve(self, key: bytes, old: bytes | None) -> None:

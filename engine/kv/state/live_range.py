@@ -25,8 +25,9 @@ class LiveRange:
     """View of the keys in a range that have not expired. The state must not change while it is
     used.
 
-    While the state has a `read_clock`, the view may wrongly include expired keys. It then sets
-    `needs_entry` on that clock, so that the leader discards the answer and repeats the read.
+    While the leader answers reads (the state has a `read_clock`), the view may wrongly include keys
+    that have just expired. It then sets `needs_entry` on that clock, so that the leader discards
+    the answer and repeats the read.
     """
 
     def __init__(self, state: StoreState, start: bytes, end: bytes | None) -> None:

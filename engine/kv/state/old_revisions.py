@@ -51,9 +51,9 @@ def changed_records(
 
 
 def _first_replaced_of_key(state: StoreState, revision: int, key: bytes) -> FirstReplaced:
-    """Return {} if `key` is unchanged since `revision`. Otherwise map it to the first of its
-    records that was replaced since, or to None if none was. This is a fast path of
-    `_first_replaced_of_range`."""
+    """Return {} if `key` exists and is unchanged since `revision`. Otherwise return {key: the first
+    of its records that was overwritten or deleted after `revision`}, with None if there is no such
+    record. This is `_first_replaced_of_range` for a single key, but faster."""
     modified = state.key_table.head(key).mod
     return {} if 0 < modified <= revision else {key: state.replaced.first_after(revision, key)}
 

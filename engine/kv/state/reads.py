@@ -32,7 +32,8 @@ from engine.kv.state.store_state import Arguments, StoreState
 
 
 class ResponseBudget:
-    """Space that is left in a response frame. The first row always fits."""
+    """Space that is left for keys and values in the response to one batch of reads. The first key
+    always fits."""
 
     def __init__(self) -> None:
         self.bytes_left = commands.READ_BYTES_MAX
@@ -40,7 +41,8 @@ class ResponseBudget:
         self.unused = True
 
     def reserve(self, size: int) -> bool:
-        """Reserve space for a row of this size and return whether it fits."""
+        """Reserve `size` bytes of the response for one key with its value, and return whether it
+        fits."""
         fits = self.unused or (size <= self.bytes_left and self.rows_left > 0)
         if fits:
             self.unused = False
@@ -62,7 +64,9 @@ def get(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> Answ
 
 
 def _range_row(state: StoreState, key: bytes, old: bytes | None, flags: int) -> Answer:
-    """Return the row of RANGE for a key, from its current record or an old one."""
+    """Return (key, value, create revision, mod revision, version, lease) for the answer to a RANGE.
+    The fields come from the encoded record `old` if it is given, and otherwise from the key's
+    current record."""
     records = state.key_table.records
     if flags & commands.KEYS_ONLY:
         head = (old or records.read_prefix(key, HEAD_BYTES_MAX) or b"")[:HEAD_BYTES_MAX]

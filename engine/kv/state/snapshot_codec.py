@@ -68,8 +68,9 @@ def encode_snapshot(
     """Yield the chunks of a snapshot. The first chunk is b""; once it is yielded, the state has
     been captured and may change.
 
-    The two iterators must have been started just before the call. They are ended after the last
-    chunk, or when the generator is closed. Later chunks may be b"" too.
+    `key_iterator` and `row_iterator` read the keys and the members of containers, and must have
+    been started just before the call. They are ended after the last chunk, or when the generator is
+    closed. Later chunks may be b"" too.
     """
     leases, released = state.leases.rows.copy(), state.leases.released.copy()
     sessions, rows = list(state.sessions.sweep_order), state.sessions.rows.copy()

@@ -67,8 +67,8 @@ class KvStateMachine(StoreState):
     # --- entries ----------------------------------------------------------------------------------
 
     def apply(self, body: bytes) -> list[bytes]:
-        """Apply a committed entry. Returns one answer frame for each request frame, b"" for a
-        malformed one."""
+        """Apply a committed entry. It contains frames, each a batch of requests from one client.
+        Return the encoded answers for each frame, b"" for a malformed one."""
         answers: list[bytes] = []
         entry = decode_entry(body)
         if entry is not None and entry[0] == self.group:
@@ -82,7 +82,8 @@ class KvStateMachine(StoreState):
         return answers
 
     def apply_frames(self, time: Nanos, frames: list[bytes], answers: list[bytes]) -> None:
-        """Apply request frames at a replicated time, and append the answer frames."""
+        """Carry out `frames` (encoded batches of writes) at the replicated `time`, and append the
+        encoded answers of each to `answers`."""
         if time > self.time:
             self.time = time
         self.sessions.advance_time(self.time, self.limits.session_timeout)
@@ -126,7 +127,8 @@ class KvStateMachine(StoreState):
             position += 1
 
     def _apply_frame(self, frame: bytes) -> bytes:
-        """Apply a frame that the kernel did not handle, and return the answer frame."""
+        """Carry out `frame`, an encoded batch of writes, in Python code, and return the encoded
+        answers; b"" if it is malformed."""
         message = unpack_frame(frame)
         if not self._accepts(message):
             return b""
@@ -182,11 +184,11 @@ class KvStateMachine(StoreState):
         return self._pack(answer)
 
     def next_deadline(self) -> Nanos | None:
-        """Return the replicated time at which the next lease ends, or None. Once that time has
-        come, the leader must append entries, empty ones if necessary, until no deadline is due.
+        """Return the replicated time at which the leader must next append a log entry, an empty one
+        if necessary; None if there is no need.
 
-        Return the current time if cleanup is pending: rows of deleted containers, or keys whose
-        Unix deadline has passed.
+        That is the current time while cleanup is pending: members of deleted containers, or keys
+        whose Unix deadline has passed. Otherwise it is the time at which the next lease ends.
         """
         if self.row_table.has_garbage or self.row_table.passed_at:
             return self.time
@@ -196,7 +198,8 @@ class KvStateMachine(StoreState):
     # --- reads ------------------------------------------------------------------------------------
 
     def read(self, frame: bytes) -> bytes:
-        """Carry out a frame of reads and return the answer frame, b"" if it is malformed."""
+        """Carry out `frame`, an encoded batch of reads, and return the encoded answers; b"" if it
+        is malformed."""
         is_expired = self.is_expired if self.leases.rows and self.may_have_expired_keys() else None
         answer = execute_gets(
             frame, self.key_table.records, self.revision, commands.READ_BYTES_MAX,

@@ -109,7 +109,8 @@ class StoreState:
 
     @property
     def level(self) -> int:
-        """Return the format level that decides which operations this state carries out."""
+        """Return the format level that decides which operations this state carries out: its own, or
+        that of its group if that is higher."""
         return max(self.format_level, self.group_level)
 
     def adopt_group_level(self) -> None:
@@ -134,8 +135,8 @@ class StoreState:
         kind: int = STRING,
         kept: Container[bytes] = (),
     ) -> int:
-        """Write a key and return its new version. The lease must exist. If the key held a
-        container, the container's rows are removed, unless its ID is in `kept`."""
+        """Write a key and return its new version. The lease must exist. If the key held a container
+        (a Redis hash, list, …), its members are removed, unless the container's ID is in `kept`."""
         head = self.key_table.head(key)
         version = head.version + 1
         if head.kind or head.lease:
@@ -261,8 +262,9 @@ class StoreState:
         return leases.has_deadline_between(self.time, time) or rows.has_deadline_by(unix_ms)
 
     def may_have_expired_keys(self) -> bool:
-        """Return whether any key may be expired or overdue. If this is False, callers can skip
-        `is_expired`, which would return False and have no side effect."""
+        """Return whether any key may have expired, by the time of the last log entry or by the
+        leader's current clock. If this is False, callers can skip `is_expired`, which would return
+        False and have no side effect."""
         if not self.leases.rows or self.level < EXPIRY_LEVEL:
             return False
         first, clock = self.leases.next_to_expire(), self.read_clock
@@ -271,9 +273,13 @@ class StoreState:
         return clock is not None and self.has_due_lease(self.time + clock.idle_time, clock.unix_ms)
 
     def is_expired(self, lease: int) -> bool:
-        """Return whether a lease has ended, so that its keys count as missing. If it is overdue
-        only by the leader's `read_clock`, return False, but set `needs_entry` on that clock so that
-        the read is repeated."""
+        """Return whether the keys of `lease` count as missing because it has ended. Below format
+        level 5 this is always False.
+
+        A lease ends only with a log entry. If its time has run out since the last entry, by the
+        leader's `read_clock`, return False, but set `needs_entry` on that clock. The leader then
+        appends an entry and repeats the read.
+        """
         if self.level < EXPIRY_LEVEL:
             return False
         if self.ends_by(lease, self.time, self.row_table.passed_at):

@@ -233,8 +233,9 @@ def lease_revoke(state: StoreState, arguments: Arguments) -> Answer:
 
 
 def lease_keep_alive(state: StoreState, arguments: Arguments) -> Answer:
-    """Renew a lease. If it was created for a key's ttl and has since lost that key, it comes back
-    as an ordinary lease, which exists even without keys."""
+    """Renew a lease. A lease that was created for one key's ttl, and has since lost that key, can
+    be renewed too. It becomes an ordinary lease, which exists without keys and counts against the
+    limit on leases."""
     lease = state.active_lease(arguments[0])
     if lease is None:
         return commands.NOT_FOUND, state.revision

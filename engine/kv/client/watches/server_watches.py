@@ -30,19 +30,21 @@ class CreditBudget:
 
     @property
     def share(self) -> int:
-        """Return the largest credit, in messages, that one watch may be granted: an equal share of
-        the budget."""
+        """Return the most event messages that a server may be allowed to send to one watch at a
+        time: an equal share of `CREDIT_BUDGET`."""
         return max(1, CREDIT_BUDGET // max(1, self.watch_count))
 
     @property
     def is_overdrawn(self) -> bool:
-        """Return whether more credit is granted than the budget allows. That happens when watches
-        still hold the larger shares from a time when there were fewer watches."""
+        """Return whether servers are allowed to send more event messages in total than
+        `CREDIT_BUDGET`. That happens when watches still hold the larger shares from a time when
+        there were fewer watches."""
         return self.granted > max(CREDIT_BUDGET, self.watch_count)
 
     def available(self, wanted: int) -> int:
-        """Return how many messages to grant to a watch that has no credit now: at most `wanted`,
-        and at least 1."""
+        """Return how many further event messages to allow a server to send to a watch that has used
+        up its allowance. That is `wanted`, limited by the watch's share and by what is left of the
+        budget, but at least 1."""
         return max(1, min(wanted, self.share, CREDIT_BUDGET - self.granted))
 
 
@@ -53,8 +55,8 @@ class ServerWatches:
     def __init__(self, budget: CreditBudget) -> None:
         self._budget = budget
         self.rows: dict[int, Row] = {}
-        """Last revision and remaining credit of each watch on this server, by the number of the
-        watch."""
+        """For each watch on this server, by its number: the revision of its last message, and how
+        many more messages the server may send it."""
         self._checksum = 0
         self.unanswered: int | None = None
         """Number of the `GetWatchStatus` request whose response is awaited, or None."""
@@ -65,8 +67,9 @@ class ServerWatches:
         """Number of watch requests that were sent to the server and may still be waiting in a
         queue."""
         self.receipt: tuple[int, int] | None = None
-        """Status request that was sent to confirm the arrival of watch requests, as (its number,
-        how many it confirms); None if there is none."""
+        """Unanswered `GetWatchStatus` that was sent after a number of watch requests, so that its
+        response proves their arrival. It is stored as (its request number, the count of those watch
+        requests); None if there is none."""
         self.stale: set[int] = set()
         """Numbers of the watches that are waiting to be restarted. Until they are, the server's
         status cannot be compared with this record."""
@@ -74,12 +77,13 @@ class ServerWatches:
         """Earlier entries of `rows` for the watches that the client has changed since its pending
         status request. The response will still reflect these."""
         self.progress: Progress | None = None
-        """Series of progress reports that was requested from this server; None if a new series has
-        to be requested."""
+        """State of the `WatchProgress` reports with which this server tells how far the watches are
+        up to date; None if the client has to request the reports anew."""
 
     def set_row(self, number: int, row: Row | None) -> None:
-        """Record that the client has sent a request which starts or renews the watch `number`, with
-        `row` as its revision and credit. With None, record that the watch is gone."""
+        """Record that the client has sent a request which starts or renews the watch `number`,
+        where `row` is (the revision after which it continues, the number of messages that the
+        server may send). With None, record that the watch is gone."""
         self.stale.discard(number)
         if self.unanswered is not None:
             self._replaced.setdefault(number, self.rows.get(number))

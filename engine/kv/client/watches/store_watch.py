@@ -62,8 +62,8 @@ class StoreWatch:
         after = as_integer(after, "after", maximum=None)
         self._range, self._after, self._on_ready = (start, end), after, on_ready
         self._registries: list[WatchRegistry] = []
-        """Registries that serve the watch; none while it waits to learn whether the store is
-        sharded."""
+        """The `WatchRegistry` of each watched shard, or the single one of an unsharded store. It is
+        empty while the watch waits to learn whether the store is sharded."""
         self._plain: WatchState | None = None
         """State of the watch on an unsharded store. If the store becomes sharded, this is kept
         until its remaining events have been read."""

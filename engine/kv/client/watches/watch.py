@@ -34,8 +34,9 @@ class Event(Record):
 
 
 class Progress:
-    """Client's state of one series of `WatchProgress` reports from a server. All watches that are
-    up to date there refer to this one `revision`, so a report advances them all at once."""
+    """Revision up to which one server has reported (`WatchProgress`) that it has sent all events.
+    All of the client's watches that are up to date on that server share this object, so one report
+    advances them all."""
 
     __slots__ = ("number", "revision", "sequence")
 
@@ -89,8 +90,9 @@ class WatchState:
         return event
 
     def follow(self, progress: Progress | None) -> None:
-        """Let the watch's position advance with the server's progress reports in `progress` from
-        now on. With None, stop following reports. The position reached so far is kept."""
+        """Make the watch count the revision in `progress` as reached from now on. The server raises
+        it by reporting that there were no further events. With None, stop doing so, but keep the
+        revision reached so far."""
         if self.position > self.request.after:
             self.request = self.request._replace(after=self.position)
         self.progress = progress

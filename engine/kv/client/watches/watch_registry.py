@@ -92,7 +92,9 @@ class WatchRegistry:
         after: int,
         on_ready: Callable[[], None] | None = None,
     ) -> WatchState:
-        """Start a watch with the next step. Raises RefusedError: see `check_room`."""
+        """Create a watch of the keys from `start` to before `end`, for events after the revision
+        `after`, and queue its request for sending. Raises RefusedError if the client has too many
+        watches."""
         self.check_room()
         number = self._new_number()
         watch = WatchState(Watch(number, start, end, after, CREDIT), on_ready)
@@ -102,7 +104,9 @@ class WatchRegistry:
         return watch
 
     def poll(self, watch: WatchState) -> bool:
-        """Return whether a watch has an event. Raises Compacted."""
+        """Return whether `watch` has an unread event. If it has none, and was paused because its
+        buffer was full, ask the server to continue. Raises Compacted if the server no longer has
+        the events that the watch needs."""
         if watch.has_events:
             return True
         if watch.error is not None:
@@ -241,12 +245,12 @@ class WatchRegistry:
     # --- output -----------------------------------------------------------------------------------
 
     def check(self, now: Nanos, preferred: str, connected: Set[str]) -> list[str]:
-        """Request the watch status from each server if a check is due. Return the servers that have
-        sent nothing since the last request.
+        """Request the status of this client's watches from each server, if a check is due. Return
+        the servers that have sent nothing since the last request.
 
-        The watches on those silent servers are restarted. While `preferred` is connected, so are
-        the watches on all other servers. If the `CreditBudget` is overdrawn, so are the watches
-        that hold more than their share of it.
+        Three kinds of watches are sent again: those on these silent servers, those on any server
+        other than `preferred` if that one is connected, and those that may receive more than their
+        share of messages while the `CreditBudget` is exceeded.
         """
         if now < self._check_at:
             return []
