@@ -33,12 +33,13 @@ from engine.mapreduce.job import Aggregation, Pair
 
 Row = tuple[Any, ...]
 Split = tuple[Row, Iterable[tuple["BuiltInAggregation", Any]]]
-"""A value with several columns, taken apart: its layout, such as ("tuple", 2), and for each column
-a pair of the aggregation and the item."""
+"""A value with several columns, taken apart: a description of its structure, such as ("tuple", 2),
+and for each column a pair of the aggregation and the item."""
 
 
 class Partial:
-    """Wrapper that marks a value as already aggregated, so that `partial` takes it as it is.
+    """Wrapper that marks a value as a partial aggregate, such as the sum of some rows, so that it
+    is not taken for a single value of `map`.
 
     `batch_aggregation` wraps the results that it has computed for a whole Arrow batch in this way.
     """
@@ -56,8 +57,8 @@ class BuiltInAggregation(Aggregation):
     """
 
     kernel = ""
-    """Name of the compiled accumulator that a worker's table uses for plain numbers, such as "sum".
-    With "", every value is passed to `partial`."""
+    """Name of the compiled accumulator, such as "sum", with which a worker aggregates plain numbers
+    in memory. With "", all values are aggregated by the Python methods."""
     size = 1
     _engine_expansion = 0
     """Bytes of memory that `merge` needs for each byte that a partial result takes when it is
@@ -165,25 +166,27 @@ def _row_of(split: Split) -> Row:
 
 
 def as_rows(layout: Row, columns: Iterable[list[Any]]) -> list[Row]:
-    """Turn one list of partial results per column into rows `(layout, cell, cell, …)`.
+    """Transpose the partial aggregates of a tuple, dict or array from one list per column into
+    tuples `(layout, cell, cell, …)`.
 
-    Shorter columns are filled with None, and there is always at least one row.
+    `layout` describes the value's structure, such as ("tuple", 2). Shorter columns are filled with
+    None, and there is always at least one tuple.
     """
     return [(layout, *row[1:]) for row in zip_longest([layout], *columns)]
 
 
 def _columns_of(rows: Iterable[Row]) -> list[list[Any]]:
-    """Turn rows `(layout, cell, cell, …)` of one layout into one list per column, without the
-    Nones."""
+    """Transpose tuples `(layout, cell, cell, …)` into one list of cells per column, without the
+    Nones. All must have the same first item."""
     return [[one for one in cells if one is not None] for cells in zip(*rows, strict=True)][1:]
 
 
 def _by_layout(partials: Iterable[Any]) -> tuple[list[Any], dict[Row, list[list[Any]]]]:
-    """Separate the partial results of single values from those of tuples, dicts and arrays.
+    """Separate the partial aggregates of single values from those of tuples, dicts and arrays.
 
-    Returns two things: a list of the partial results of single values, and a dict that maps the
-    layout of each tuple, dict or array to its columns. All dict values share one layout, which
-    lists their keys in the order of the input.
+    Returns a list of the former, and a dict of the latter. That dict maps each structure, such as
+    ("tuple", 2), to one list of partial aggregates per column. All dict values count as one
+    structure, which lists their keys in the order of the input.
     """
     if tuple not in map(type, partials := list(partials)):
         return partials, {}
@@ -208,8 +211,8 @@ def _transposed(rows: list[Row]) -> tuple[Row, list[list[Any]]]:
 
 
 def _value_of(layout: Row, results: list[Any]) -> Any:
-    """Build the tuple, dict or NumPy array that `layout` describes from the result of each
-    column."""
+    """Build a tuple, dict or NumPy array with the items `results`. `layout` says which: ("tuple",
+    length), ("dict", *names) or ("array", *shape)."""
     if layout[0] != "array":
         return dict(zip(layout[1:], results, strict=True)) if layout[0] == "dict" else (*results,)
     import numpy
@@ -328,8 +331,8 @@ def _count_and_numbers(partials: Iterable[Any]) -> tuple[int, list[Any]]:
 
 
 def _exact_parts(numbers: Iterable[Any]) -> list[Any]:
-    """Replace numbers by a short list that has exactly the same sum, with terms of each type that
-    occurs among them."""
+    """Replace numbers by a short list that has exactly the same sum. Each type among them, such as
+    int or float, is added up separately, into one or more terms."""
     by_type: dict[type, list[Any]] = {}
     for number in numbers:
         by_type.setdefault(type(number), []).append(number)

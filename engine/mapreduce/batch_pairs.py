@@ -64,10 +64,11 @@ def _convert(yielded: Iterable[Any], job: Job) -> Iterator[Iterable[Pair]]:
 
 
 def noting_lost_types(yielded: Iterable[Any], job: Job) -> Iterator[Any]:
-    """Pass on the items that `map_batch` yields, and note columns that will lose their type.
+    """Pass on the items that `map_batch` yields, and record a warning if the next step of the
+    pipeline will get one of their columns with another type.
 
-    That happens if the next step of a pipeline infers the types of its batches from Python values.
-    The note becomes a warning of the job.
+    That can happen if that step has `map_batch` but no `batch_columns`, since it then infers the
+    types from Python values.
     """
     return map(partial(_note_lost_type, job), yielded)
 

@@ -180,10 +180,11 @@ def _run_job(request: Request) -> Summary:
 
 
 def _run_exactly(request: Request, run_once: Callable[[Request, bool], Summary]) -> Summary:
-    """Run a job, and start it over if one of its tar archives turns out to need two passes.
+    """Run a job with `run_once`, which reads each tar archive in one pass. If that turns out to be
+    wrong, as when a later member replaces an earlier one, start over and read them in two passes.
 
-    That happens, for example, if a later member replaces an earlier one. The second argument of
-    `run_once` is True for the first start.
+    A job with `--listen` fails instead, since the workers that had joined it have exited. The
+    second argument of `run_once` is True for the first start.
     """
     from engine.mapreduce.messages import IrregularArchive
 

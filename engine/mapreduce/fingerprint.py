@@ -43,8 +43,8 @@ if TYPE_CHECKING:
 
 
 KEPT = ("given", "ranges")
-"""Entries of the fingerprint that a job keeps when it starts over because its inputs are cut
-differently: the names of the inputs, and the key ranges of the output files."""
+"""Journal entries that a resumed job keeps if it must start over because its inputs are now cut
+into other splits: the names of the inputs, and the key ranges of the output files."""
 EXTRACTION = "extraction"
 """Name of the fingerprint's entry for the version of the code that extracts text from PDF, HTML and
 other documents. Only jobs that extract text have it."""

@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from engine.runtime.workers.zygote import ForkFunction
 
 FIXED_SEED = "0"
-"""The value of `own_hash_seed` in a process with PYTHONHASHSEED=0, such as a worker that is started
-as a new process."""
+"""The text that `own_hash_seed` returns in a process with PYTHONHASHSEED=0, such as a worker that
+is started as a new process."""
 _has_explained = False
 
 
@@ -62,12 +62,12 @@ def own_hash_seed() -> str:
 
 
 def needs_fixed_seed(request: Request, *, calls_hash: bool) -> bool:
-    """Return whether local workers must have the fixed hash seed, even if they then cannot be
+    """Return whether local workers must run with PYTHONHASHSEED=0, even if they then cannot be
     forked from this process.
 
     That holds for a job named on a command line, where no program has set any state to inherit. It
-    also holds for a job of `main` that calls `hash`. Workers of `run` keep the seed of their
-    program instead.
+    also holds for a job that a script starts with `mapreduce.main`, if its code calls `hash`.
+    Workers of `mapreduce.run` keep the seed of their program instead.
     """
     return not request.fork and (request.job is None or calls_hash)
 

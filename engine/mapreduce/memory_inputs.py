@@ -112,8 +112,9 @@ class _LocalFolder:
         return TemporaryDirectory(dir=self.path)
 
     def keep(self, files: str, name: str) -> str:
-        """Move the folder `files` into this one as `name`, and return its new path. If a killed job
-        has left equal files there, those are kept instead."""
+        """Rename the folder `files` to the subfolder `name` of this one, and return its new path.
+        If a killed job has left that subfolder with equal files, it is kept, and nothing is
+        renamed."""
         from filecmp import cmpfiles
 
         path, names = os.path.join(self.path, name), os.listdir(files)

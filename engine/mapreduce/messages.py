@@ -31,8 +31,8 @@ class Join(Record):
 
 
 class Counters(Record):
-    """Sums that describe the input of one run file, such as its bytes and records. They are sent as
-    an array."""
+    """Sums that describe the input from which one file of map output was made, such as its bytes
+    and records. They are sent as an array."""
 
     bytes: int = 0
     records: int = 0
@@ -45,8 +45,9 @@ class Counters(Record):
     """Size of the input as it is stored. The field `bytes` is its size after decompression and
     decoding."""
     empty_tasks: int = 0
-    """Number of splits that turned out to lie past the end of a compressed file or another stream.
-    They count as done once the scheduler accepts this run file."""
+    """Number of splits that turned out to be empty, because they lie past the end of a compressed
+    file or another input of unknown length. They count as done once the scheduler accepts the map
+    output that these counters describe."""
 
 
 class InputNote(Record):
@@ -67,10 +68,8 @@ class InputNote(Record):
 
 @register_message(17)
 class Scanned(Record):
-    """Report of a worker that it has mapped the split of `attempt` into its in-memory table.
-
-    The split is not committed yet, but the coordinator can send the next one.
-    """
+    """Report of a worker that it has mapped the split of `attempt`. The output is not safely on
+    disk yet and is lost if the worker dies, but the coordinator can send the next split."""
 
     attempt: int
     is_last: bool = False
@@ -90,8 +89,8 @@ class Decoded(Record):
 
 @register_message(18)
 class Committed(Record):
-    """Report of a worker that it has written a run file with the map output of `attempts`, in this
-    order."""
+    """Report of a worker that it has written the map output of `attempts`, in this order, to one
+    sorted file."""
 
     attempts: tuple[int, ...]
     path: str
@@ -103,7 +102,7 @@ class Committed(Record):
     job_counters: tuple[tuple[str, int], ...] = ()
     """Sums of `Job.increment` for these splits."""
     partition_bytes: tuple[int, ...] = ()
-    """Size of each partition in the run."""
+    """Size of each partition in the file of map output."""
     notes: tuple[InputNote, ...] = ()
 
 
@@ -129,7 +128,8 @@ class Reduced(Record):
 
 
 NO_RUN = -1
-"""Value of `Failed.run` for a file that is not one of the job's runs."""
+"""Value of `Failed.run` if the damaged file is not the output of map tasks, but for example a
+temporary file of the merge."""
 
 
 class IrregularArchive(EngineError):
@@ -295,11 +295,12 @@ record's number also identifies its file."""
 
 @register_message(33)
 class Map(Record):
-    """Task for a worker: map one split into its in-memory table. `engine.mapreduce.inputs.splits`
-    describes the three kinds of splits.
+    """Task for a worker: map one split, and keep the output until it is written to disk together
+    with that of other splits.
 
-    `identity` is (size, mtime in ns, inode), which the file must still have. `skip` lists the
-    records of this split (counted from 0) to skip, because they crashed workers.
+    `engine.mapreduce.inputs.splits` describes the three kinds of splits. `identity` is (size, mtime
+    in ns, inode), which the file must still have. `skip` lists the records of this split (counted
+    from 0) to skip, because they crashed workers or timed out.
     """
 
     attempt: int
@@ -350,8 +351,8 @@ class Decode(Record):
 
 @register_message(34)
 class Commit(Record):
-    """Task for a worker: write its in-memory table as a run file, since there are no more splits
-    for it for now."""
+    """Task for a worker: write the map output that it holds in memory to a sorted file and report
+    it, since there are no more splits for it for now."""
 
     last_attempt: int
     """Number of the last attempt that was sent to this worker. It is only there to make traces
@@ -360,13 +361,13 @@ class Commit(Record):
 
 @register_message(35)
 class Reduce(Record):
-    """Task for a worker: merge one partition of all `runs`, in this order, and reduce it to one
-    output file."""
+    """Task for a worker: merge one partition from all `runs`, the sorted files of map output, in
+    this order, and reduce it to one output file."""
 
     attempt: int
     partition: int
     runs: tuple[tuple[int, str, int, int], ...]
-    """(number, path, size, digest) of each run file."""
+    """(number, path, size, digest) of each file of map output."""
     skip: tuple[int, ...] = ()
     """Positions in this partition, counted from 0, of the keys to skip because they have crashed
     workers or timed out."""
@@ -418,7 +419,7 @@ class JobPlanned(Record):
 
 @register_message(65)
 class RunAccepted(Record):
-    """Journal record: this run file is the accepted map output of these tasks."""
+    """Journal record: the file at `path` is the accepted output of these map tasks."""
 
     run: int
     tasks: tuple[int, ...]
@@ -430,7 +431,7 @@ class RunAccepted(Record):
 
 @register_message(66)
 class RunDropped(Record):
-    """Journal record: a run file is missing or damaged, so its map tasks must run again."""
+    """Journal record: a file of map output is missing or damaged, so its tasks must run again."""
 
     run: int
 
@@ -511,7 +512,8 @@ class JobCounted(Record):
 
 @register_message(74)
 class InputsNoted(Record):
-    """Journal record: the notes about the inputs of the run file at `path`.
+    """Journal record: a worker's findings, such as malformed text, about the inputs whose map
+    output is in the file at `path`.
 
     It is written just before the record that accepts this path, and has no effect without that
     record.

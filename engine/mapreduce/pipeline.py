@@ -248,8 +248,8 @@ class _PipelineRun:
     def _check_pairs(self) -> None:
         """Check that the outputs which the remaining steps need still exist.
 
-        If one is missing, find the first step whose output was deleted, mark that step as not done,
-        and raise `_PairsDeleted`.
+        If one is missing, mark the earliest step whose output was deleted as not done, and raise
+        `_PairsDeleted`, so that the pipeline runs again from that step.
         """
         is_gone = {out: not self._folder.exists(files[0]) for out, files in self._files.items()}
         if any(map(is_gone.get, self._needed_outputs())):

@@ -62,8 +62,8 @@ if TYPE_CHECKING:
     from engine.mapreduce.job import Job
 
 _TWO_PASSES = "two passes"
-"""Name of the fingerprint's entry that marks a job which reads its tar archives in two passes,
-because one pass has turned out not to be enough."""
+"""Name of the entry in `JobPlanned.extra` that marks a job which reads its tar archives in two
+passes, for example because a later member replaces an earlier one."""
 FIXED_WORKERS = 16
 """Number of workers that is assumed when the input is cut for a job whose output depends on its
 splits. The output is then the same for any real number of workers."""
@@ -238,9 +238,11 @@ class _Planner:
         self._records = output.read_journal() if resume else ()
         """The journal of the killed job, beginning with its `JobPlanned`; empty for a new job."""
         self._journaled = dict(self._records[0].extra) if self._records else {}
-        """The fingerprint that the killed job has written to its journal; empty for a new job."""
+        """The properties that the killed job has written to its journal so that a resume can
+        compare them, such as checksums of its code and inputs; empty for a new job."""
         self._fingerprint: dict[str, str] = {}
-        """The fingerprint of the job that is being planned. Several steps add entries to it."""
+        """The properties of the job being planned that must be unchanged if it is resumed, such as
+        checksums of its code and inputs. Several steps of planning add entries."""
         self._class = request.job or request.loaded or find_job_class(self._app)
         if _TWO_PASSES in self._journaled:
             self._selection = self._selection._replace(has_two_passes=True)
@@ -299,7 +301,8 @@ class _Planner:
         return _create_checked_job(self._class, self._app, options, request), options
 
     def _take_fingerprint(self, job: Job) -> None:
-        """Fill in the entries of the fingerprint that are known before any input is read."""
+        """Collect the properties that must be unchanged if the job is resumed, as far as they are
+        known before any input is read."""
         form = output_format_of(self._request, job)
         self._fingerprint = job_fingerprint(job, self._request, self._handover, form)
         self._fingerprint["queries"] = checksum(ascii(self._inputs.queries).encode())
@@ -317,10 +320,8 @@ class _Planner:
         )
 
     def _inspect_inputs(self, job: Job) -> DocumentReader:
-        """Check that the job can read its inputs, and add them to the fingerprint.
-
-        Returns the reader that is needed to cut the inputs into splits.
-        """
+        """Check that the job can read its inputs, and record them for the comparison on resume.
+        Returns the reader that is needed to cut the inputs into splits."""
         inputs, fingerprint = self._inputs, self._fingerprint
         documents = DocumentReader(reading_of(job, fingerprint["encoding"]), len(inputs) > 1)
         documents.check_packages(inputs)
@@ -476,9 +477,9 @@ def _create_checked_job(
 def _display_names(job: Job, inputs: InputList, extra: dict[str, str], began: bool) -> DisplayNames:
     """Return the names under which the inputs appear in outputs and messages.
 
-    The names come from the command that first started the job, since the command that resumes it
-    may name the same inputs from another directory. If the job `began` earlier and its journal has
-    no such names, base names are used.
+    A resumed job takes them from `extra`, the entries of its journal, since the command that
+    resumes it may name the same inputs from another directory. If the job `began` earlier and its
+    journal has no such names, base names are used.
     """
     by = text_option(job, "by")
     if "given" in extra:

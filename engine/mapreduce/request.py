@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     T = TypeVar("T")
 
 PROBE_VARIABLE = "ENGINE_BENCH_PROBE"
-"""Environment variable with which `engine bench` attaches a probe; see `task_probes`."""
+"""Environment variable with which `engine bench` makes a job's processes time or profile their
+tasks; see `task_probes`."""
 MEMORY_BYTES = 512 << 20
 """Default memory for the table and the sort buffers of a worker. It is enough for five million
 distinct words."""

@@ -57,8 +57,9 @@ class StepFolder(Protocol):
         """Replace the manifest of the output."""
 
     def close(self, error: BaseException | None, *, keep: bool) -> None:
-        """Delete the folder at the end of a pipeline, unless `keep` is set or a job in it can still
-        be resumed."""
+        """Release the folder at the end of a pipeline, and delete it unless `keep` is set or the
+        pipeline can still be resumed. `error` is the exception that has ended the pipeline, if any.
+        """
 
 
 class LocalStepFolder:

@@ -77,15 +77,15 @@ def _plain_files(out: str, manifest: dict[str, Any]) -> Files:
 def _candidates(
     files: Files, k: int, pairs: int | None, warn: Callable[[str], None]
 ) -> Iterator[tuple[int, bytes]]:
-    """Yield (-value, key) of all lines of text that can still be among the `k` largest.
+    """Yield (-count, key) for each line `key count` that can still be among the `k` largest.
 
-    `floor` is the k-th largest value so far. Most lines are below it and need only one comparison,
-    which is three times as fast as passing all of them to the heap.
+    Most lines are below the k-th largest count so far, and need only one comparison. That is three
+    times as fast as passing all of them to a heap.
 
-    A line without a count is taken for the beginning of a key that contains a line break. If there
-    is such a line, and the number of lines with a count is below `pairs`, the total in the
-    manifest, this raises JobFailed. For a word count, that total is the sum of the counts, which is
-    at least the number of pairs.
+    A line without a count is taken for the beginning of a key that contains a line break. To check
+    that, `pairs` gives the number of lines with a count that the manifest promises. If such a line
+    occurs and that number is unknown or not reached, this raises JobFailed. For a word count,
+    `pairs` is the sum of the counts, which is at least the number of lines.
     """
     from heapq import heappush, heappushpop
 

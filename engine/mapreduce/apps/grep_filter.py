@@ -92,10 +92,11 @@ _Run = list[_Choice]
 
 
 class _Shape:
-    """What is known about the text that a part of a pattern matches, as sequences of alternatives.
+    """What is known about the text that a part of a regular expression matches.
 
     The match starts with `head` and ends with `tail`. If `tail` is None, `head` is the whole match.
-    The sequences in `inner` occur somewhere in the line.
+    Each item of `inner` occurs somewhere in the line. All of these are lists with the possible
+    strings at each position, such as {a, b} and then {c} for `[ab]c`.
     """
 
     def __init__(self, head: _Run, tail: _Run | None, inner: Iterable[_Run] = ()) -> None:
@@ -104,15 +105,18 @@ class _Shape:
         self.inner = list(inner)
 
     def end(self) -> _Run:
-        """Return the sequence of alternatives with which every match ends."""
+        """Return the possible strings at each of the last positions of a match, such as {a, b} and
+        then {c} for `.*[ab]c`."""
         return self.head if self.tail is None else self.tail
 
     def runs(self) -> list[_Run]:
-        """Return all sequences of alternatives that a matching line must contain."""
+        """Return the known stretches that a matching line must contain: the match's beginning, its
+        inner parts and its end. Each is a list with the possible strings at each position."""
         return [self.head, *self.inner, self.tail or []]
 
     def append(self, other: _Shape) -> None:
-        """Extend this shape by the part of the pattern that follows it."""
+        """Add what is known about the next part of the pattern, `other`, so that this object
+        describes both parts in a row."""
         self.end().extend(other.head)
         self.inner += other.inner
         if other.tail is not None:
@@ -134,8 +138,12 @@ class _Shape:
 
 
 def _prefix(run: _Run) -> _Run:
-    """Return the longest beginning of a sequence of alternatives that stays within `WINDOW_MAX`
-    positions and `STRINGS_MAX` combinations."""
+    """Shorten `run`, a list with the possible strings at each position of a pattern, so that it can
+    be expanded into literal strings.
+
+    The result has at most `WINDOW_MAX` positions. It has at most `STRINGS_MAX` combinations, unless
+    a single position has more strings than that.
+    """
     count = 1
     for index, choice in enumerate(run):
         multiplies = count > 1 and len(choice.strings) > 1
@@ -146,8 +154,8 @@ def _prefix(run: _Run) -> _Run:
 
 
 def _cost(run: _Run) -> tuple[bool, float]:
-    """Return a sort key for a sequence of alternatives: rare ones come first, and those that can
-    match the empty string last."""
+    """Return a sort key for `run`, a list with the possible strings at each position of a pattern.
+    Runs that rarely match come first, and those that can match the empty string last."""
     count = prod(len(choice.strings) for choice in run)
     frequency = prod(choice.frequency for choice in run)
     return all("" in choice.strings for choice in run), frequency + count * LITERAL_COST

@@ -22,8 +22,8 @@ RULE_OPTIONS: dict[str, Any] = dict.fromkeys(
     ),
     NOT_SET,
 )  # fmt: skip
-"""Options of `wordcount` and `index` that the simple word finder cannot handle. If one is set, the
-job uses a `WordFinder`."""
+"""Options of `wordcount` and `index` that the simple function `wordcount.words` cannot apply. If
+one is set, the job uses a `WordFinder` instead."""
 WORD_OPTIONS: dict[str, Any] = {
     "ngram": NOT_SET,
     "ngram_per_line": False,
@@ -150,10 +150,13 @@ def _declares(cls: type[Job], name: str) -> bool:
 
 
 def _is_own_option(cls: type[TextJob], name: str) -> bool:
-    """Return whether a subclass, or its pipeline, uses an option's name for a purpose of its own.
+    """Return whether a subclass of a built-in job, or its pipeline, uses `name` for an option of
+    its own, so that engine must not apply the built-in option of that name.
 
-    Any name that it declares in `options` counts as its own. The exceptions are the names with
-    which release 0.3 let a subclass set the built-in option; for these, the class's methods decide.
+    That is normally so if it declares the name in `options`. But release 0.3 let a subclass set
+    some built-in options in this way. Such a name is the subclass's own only if it also has its own
+    `map` or `reduce`, gives the name as a class keyword too, or reads the option and seems to be
+    older than 0.3.
     """
     if name not in cls._engine_released_options:
         steps = getattr(getattr(cls, "_engine_place", None), "written", ())

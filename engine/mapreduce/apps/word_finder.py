@@ -288,9 +288,11 @@ class WordFinder:
         yield self._gap(line[end:])
 
     def _gap(self, text: str) -> str:
-        """Return the marker for the text between two matches of `--word-pattern`: "" for spaces,
-        `_BREAK` if a sentence ends there and n-grams may not span sentences, and otherwise
-        `_VISIBLE`."""
+        """Return the marker that replaces the text between two matches of `--word-pattern`.
+
+        It is "" for spaces. It is `_BREAK`, which no n-gram may cross, if a sentence ends there and
+        n-grams may not span sentences. Otherwise it is `_VISIBLE`, the marker for punctuation.
+        """
         if not text.strip(" \t\f\v"):
             return ""
         ends = self.rule.per_sentence and ord(_BREAK) in self._gap_tokenizer.tokens(text.encode())

@@ -94,8 +94,9 @@ class WordJob(TextJob):
     _engine_lemmas: bytes | None = None
 
     def _engine_set_rule(self, *, fold_case: bool, is_needed: bool) -> None:
-        """Check the job's options for words, and store them as a `WordRule` if `is_needed` is true
-        or if an option requires a `WordFinder`."""
+        """Decide whether the job needs a `WordFinder` instead of the simple function `words`: if
+        `is_needed` is true, or if one of its options requires that. If so, validate its options for
+        words, and store them as a `WordRule`."""
         shortest, longest = ngram_sizes(self)
         is_needed |= any(text_option(self, name) not in (None, False) for name in RULE_OPTIONS)
         if not is_needed and shortest == longest and self.settings["words"] not in BOUNDARY_RULES:
@@ -336,13 +337,15 @@ def make_finder(job: Job, rule: WordRule, isa: str = "", memory: int = 64 << 20)
 
 
 def set_lemmas(job: Job, packed: bytes) -> None:
-    """Give a job the lemmas that its planner has read, so that workers need no file."""
+    """Give a worker's job the compressed list of `--lemmas` that was read when the job was planned,
+    so that the worker need not read the file."""
     if isinstance(job, WordJob):
         job._engine_lemmas = packed
 
 
 def set_stop_words(job: Job, found: Iterable[str]) -> None:
-    """Give a job the stop words that its planner has read, so that workers need no file."""
+    """Give a worker's job the stop words that were read when the job was planned, so that the
+    worker need not read their files."""
     if isinstance(job, WordJob):
         job._engine_left_out = frozenset(found)
 

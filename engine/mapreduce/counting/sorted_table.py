@@ -30,8 +30,8 @@ PIECE_ROWS = 1 << 17
 Parquet."""
 BLOCK_ROWS_MIN = 1024
 _BLOCKS_MAX = 1 << 17
-"""Limit for the number of blocks in all sorted files, since this process holds an index entry for
-each in memory."""
+"""Limit for the total number of blocks of rows in the files into which a word table is sorted,
+since this process holds an index entry for each block in memory."""
 
 
 class TableSource(Record):
@@ -96,7 +96,8 @@ class SortedTable:
         ]
 
     def _add_up_both(self) -> None:
-        """Find the totals of both corpora, on which the order of a comparison depends."""
+        """Compute the total word counts of the two compared corpora. They are needed before
+        sorting, since the rows are ordered by a score that depends on them."""
         source = self._source
         tasks = [
             self._task("add_up", part=part, by_size=source.by_size)
@@ -145,11 +146,11 @@ class SortedTable:
         return self._run_sort(tasks)
 
     def _write_vocabulary(self, place: str) -> int:
-        """Write the single words of all output files, with their counts, to the file `place`, and
-        return their number.
+        """Write each single word with its count to the path or URL `place`, for scoring pairs of
+        words, and return the number of words written. Also compute the corpus's total counts.
 
-        This also computes the totals. A word that does not reach `min_count` or `min_documents` is
-        left out, since no pair with that word can reach them either.
+        A word that does not reach `min_count` or `min_documents` is left out, since no pair with
+        that word can reach them either.
         """
         source = self._source
         tasks = [

@@ -34,7 +34,8 @@ class RowRange(Record):
 
 
 class Runs:
-    """The sorted runs of a table, in which `find` locates a range of rows."""
+    """The indexes of the sorted files that together hold a word table's rows. `find` uses them to
+    locate a range of rows."""
 
     def __init__(self, runs: Sequence[Run]) -> None:
         self._runs = runs
@@ -42,8 +43,8 @@ class Runs:
         self.rows = sum(run.rows[-1] for run in runs)
 
     def find(self, start: int, end: int) -> RowRange:
-        """Locate the table's rows from number `start` up to `end`. The segments in the result may
-        include a few blocks before and after them."""
+        """Return which bytes of the sorted files must be merged to get the table's rows from number
+        `start` up to `end`. These bytes may also hold some rows before and after that range."""
         # All rows before the key `low` come before `start`, and none from `high` on before `end`.
         low = self._keys[bisect_right(self._keys, start, key=self._most_rows_before) - 1]
         above = bisect_left(self._keys, end, key=self._fewest_rows_before)
@@ -65,6 +66,6 @@ class Runs:
 
 
 def _last_block_before(run: Run, key: bytes) -> int:
-    """Return the index of the last block of a sorted run whose first key is below `key`, or 0 if
-    there is no such block."""
+    """Return the index of the last block of rows in the sorted file `run` that begins with a key
+    below `key`, or 0 if there is no such block."""
     return max(0, bisect_left(run.keys, key) - 1)

@@ -130,11 +130,12 @@ def _write(
     is_first: bool,
     place: str,
 ) -> dict[str, Any]:
-    """Format a range of the table's rows, and write it to `place` in separately compressed pieces
-    of `piece_rows` rows.
+    """Format a range of a word table's rows, and write it to the path or URL `place`, in separately
+    compressed pieces of `piece_rows` rows.
 
-    Returns a dict with the `sizes` of the pieces in bytes, the table's `first_rows` if this is the
-    first range, and the first text that looks like a `formula`.
+    Returns a dict. "sizes" has the bytes of each piece. "first_rows" has the first few rows if
+    `is_first` is true. "formula" has the first cell that a spreadsheet would take for a formula, or
+    "".
     """
     segments, skipped, rows = row_range
     table = open_range(files, segments, skipped, memory, measures) if rows else None
@@ -165,8 +166,8 @@ def _write(
 def open_range(
     files: TaskFiles, segments: Sequence[Any], skipped: int, memory: int, measures: dict[str, Any]
 ) -> frequencies.Table:
-    """Open a reader that merges the sorted `segments`, and advance it past the first `skipped`
-    rows."""
+    """Open a reader that merges `segments`, byte ranges of a word table's sorted files, and advance
+    it past the first `skipped` rows."""
     local = [files.fetch_segment(*segment) for segment in segments]
     table = frequencies.Table(local, memory // 4, **measures)
     table.skip(skipped)

@@ -41,8 +41,11 @@ from engine.storage.journal import Journal
 from engine.wire.endpoint import ASSIGNED_NODE_FIRST, Listener
 
 PROGRESS_PAGES = 1024
-"""Number of progress pages in shared memory. Each worker needs one, so this limits the number of
-workers at one time. The page of a dead worker is reused."""
+"""Number of progress pages, the areas of shared memory in which workers show what they are doing.
+
+Each worker needs one, so this limits the number of workers at one time. The page of a dead worker
+is reused.
+"""
 WAIT_MS_MAX = 200
 """Longest time for which the coordinator blocks, in milliseconds. It limits the delay after a lost
 wake-up, and keeps the progress bar moving."""
@@ -126,8 +129,11 @@ class CoordinatorEnvironment(JobEnvironment):
             self.listener.send(link, message)
 
     def write(self, writes: Sequence[Write]) -> int:
-        """Append records to the journal, and return the ticket of this write. A background thread
-        syncs them later, when `wait` starts it."""
+        """Append records to the journal, and return the sequence number by which their sync is
+        reported later.
+
+        A background thread syncs them, when `wait` starts it.
+        """
         ticket = super().write(writes)
         self._journal_ends.append((ticket, self.journal.end))
         return ticket
@@ -156,9 +162,9 @@ class CoordinatorEnvironment(JobEnvironment):
     def is_local(self, node: int, pid: int) -> bool:
         """Return whether the pid that a worker has reported names its process on this computer.
 
-        A worker that has joined by itself may run on another host or in a container, with pids of
-        its own. It counts as local only if the process with that pid has mapped this job's progress
-        pages.
+        A worker that was started separately may run on another host or in a container, with pids of
+        its own. It counts as local only if the process with that pid has mapped the shared memory
+        in which this job's workers show their progress.
         """
         if node >= ASSIGNED_NODE_FIRST and node not in self._local_nodes:
             # This process has the pages too, and in containers both often have pid 1.
@@ -170,9 +176,12 @@ class CoordinatorEnvironment(JobEnvironment):
     # --- waiting ---
 
     def wait(self, deadline: Nanos | None) -> None:
-        """Block until urgent input arrives or `deadline` passes, at most `WAIT_MS_MAX`.
+        """Start a journal sync if one is due. Then block until input arrives or `deadline` passes,
+        at most `WAIT_MS_MAX`.
 
-        Waking up costs more than handling a message, so other input is left to accumulate.
+        Waking up costs more than handling a message. So workers' messages are left unread for as
+        long as the scheduler allows (`Urgency.slack`), and a finished sync ends the wait only if
+        the scheduler is waiting for it.
         """
         slack, awaits_sync = self.urgency
         self._submit_sync(at_once=awaits_sync)
@@ -229,8 +238,8 @@ class CoordinatorEnvironment(JobEnvironment):
         return moved
 
     def _release_slots(self) -> None:
-        """Free the progress pages of dead workers for reuse. The scheduler has received their last
-        contents by now."""
+        """Make the shared memory in which dead workers showed their progress available to new
+        workers. The scheduler has received its last contents by now."""
         for event in self._exited:
             slot = self._slots.pop(event.process, None)
             self._positions.pop(event.process, None)
@@ -260,7 +269,8 @@ class CoordinatorEnvironment(JobEnvironment):
     # --- shutdown ---
 
     def close(self) -> None:
-        """Close pages and sockets; kill supervised workers and wait for them."""
+        """Close the shared memory and the sockets. Kill the workers that this coordinator has
+        started, and wait for them."""
         if self.supervisor is not None:
             self.supervisor.close()
         if self._publish_thread is not None:

@@ -59,7 +59,8 @@ class InlineEnvironment(JobEnvironment):
                 self._task_runner.report_failure(message, error)
 
     def _drop_worker(self) -> None:
-        """Discard the executor of the simulated worker, together with its uncommitted splits."""
+        """Simulate the end of the worker: discard its executor, with the map output that it has not
+        reported as written to disk."""
         if self._task_runner is not None:
             self._task_runner.executor.abandon()
             self._task_runner = None

@@ -40,11 +40,11 @@ if TYPE_CHECKING:
     from engine.mapreduce.scheduling.scheduler import JobResult, Scheduler
 
 PAGE_SAMPLE_NS = 50_000_000
-"""Interval between reads of the workers' progress pages if progress is displayed, or if the job has
-a record timeout."""
+"""Interval at which the coordinator reads the workers' progress from shared memory, if progress is
+displayed or the job has a record timeout."""
 SAMPLES_PER_LEASE, LEASE_SAMPLE_NS_MAX = 50, 200_000_000
-"""If the progress pages are only needed to detect hung workers: how often they are read per lease
-period, and the longest interval between reads."""
+"""Rate at which the workers' progress is read if it is only needed to detect hung workers: the
+number of reads within the timeout for a hung worker, and the longest interval between reads."""
 REMOVE_TRIES = 100
 SYNC_INTERVAL_NS = 500_000_000
 """Minimum interval between two syncs of the journal. It does not apply to records that must be on
@@ -97,10 +97,11 @@ class JobEnvironment(Environment):
             self._events.append(Synced(self._ticket))
 
     def _check_created(self, event: Event) -> Event:
-        """Pass an event through, unless it says that a worker could not create the job.
+        """Return the event unchanged, unless it says that a worker could not load or construct the
+        user's `Job`.
 
-        In that case, raise NotForWorkers, so that the job can run in this process. If other workers
-        may join the job (`--listen`), turn the event into an ordinary failure instead.
+        In that case, raise NotForWorkers, so that the job can run in this process. But with
+        `--listen`, return the event as an ordinary failure of the job's code.
         """
         if not isinstance(event, Received) or not isinstance(event.message, messages.Failed):
             return event
@@ -165,7 +166,7 @@ class JobEnvironment(Environment):
         publishing."""
 
     def _is_sample_due(self, force_sample: bool) -> bool:
-        """Return whether to read the progress pages now."""
+        """Return whether to read the workers' progress from shared memory now."""
         now = monotonic_ns()
         if not force_sample and now - self._sampled_at < self.sample_interval:
             return False

@@ -94,8 +94,12 @@ class BatchExecutor(PythonExecutor):
     def _map_batch(
         self, task: Map, block: Block, batch: Any, indexes: Sequence[int], number: int
     ) -> None:
-        """Call `map_batch` for a batch, and for its halves if it fails. Meanwhile the progress page
-        shows `number` as the current record."""
+        """Call `map_batch` for a batch. If that fails and bad records may be skipped, call it for
+        ever smaller halves to find them.
+
+        `indexes` are the positions of the batch's records in `block`. `number` is the record number
+        that the coordinator sees meanwhile, and blames if the worker crashes.
+        """
         self._first_record = number
         self._halves = [(batch, indexes)] if indexes else []
         while self._halves:

@@ -46,15 +46,16 @@ from engine.storage.files import is_disk_full, unlink_if_exists
 from engine.storage.sorted_runs import RunWriter, SegmentRange
 
 COMMIT_COST_FACTOR = 30
-"""A worker writes its table to disk (commits) once mapping has taken this many times as long as the
-writing is expected to take. So commits cost about 3 %, and little work is lost when a worker dies.
-"""
+"""A worker writes its map output to disk (commits it) once mapping has taken this many times as
+long as the writing is expected to take. So commits cost about 3 %, and little work is lost when a
+worker dies."""
 COMMIT_COST_MIN_NS = 5_000_000
-"""Minimum estimate for the cost of a commit: each run is a file, a message, a synced journal
-record, and one more file to open when a partition is reduced."""
+"""Minimum estimate for the time that it costs to write a worker's map output to disk. Even a tiny
+output needs a file, a message and a synced journal record, and each reduce task must open that
+file."""
 UNCOMMITTED_NS_MAX = 10_000_000_000
-"""Nanoseconds of mapping after which a worker commits its table, however long the commit will
-take."""
+"""Nanoseconds of mapping after which a worker writes its map output to disk and reports it, however
+long that will take."""
 
 READING, MAP, SHUFFLE, REDUCE = STAGES = ("reading", "map", "shuffle", "reduce")
 """The stages into which `engine bench` divides the time of a task."""
@@ -78,7 +79,8 @@ class Executor:
     """Kind of the blocks in this executor's run files, such as word counts or groups of values; see
     `engine.storage.sorted_runs`."""
     key_cost_ns = 100.0
-    """Initial estimate of the time to write one key; updated by each commit."""
+    """Estimated time to write one key of map output to disk. It is measured again whenever a file
+    with more than 1000 keys is written."""
     merge_to_section: Callable[..., tuple[int, int, int]]
     """The compiled function that merges several sorted segments of run files into one."""
     stages: Mapping[str, str] = {"_spill": SHUFFLE, "_merge_partition": REDUCE, "_convert": REDUCE}
@@ -138,7 +140,8 @@ class Executor:
     # --- map ---
 
     def scan(self, task: Map) -> Scanned:
-        """Add a split to the table. Raises AttemptFailed if it cannot be read or mapped."""
+        """Map the task's split into the worker's in-memory table, and return the report for the
+        coordinator. Raises AttemptFailed if the split cannot be read or mapped."""
         self.set_up()
         started_at = monotonic_ns()
         self._update_progress(task.attempt, _reading_phase(task), task.task)
@@ -185,8 +188,8 @@ class Executor:
         return Decoded(task.attempt, path)
 
     def should_commit(self) -> bool:
-        """Return whether the worker should write its table to a run file (commit) now, because it
-        has mapped for long enough since the last commit to justify the cost."""
+        """Return whether the worker should now write its map output to disk and report it, because
+        it has mapped for long enough since the last time to justify the cost."""
         if not self._attempts:
             return False
         keys = self.keys + self._keys_written
@@ -194,8 +197,11 @@ class Executor:
         return self._uncommitted_ns > min(COMMIT_COST_FACTOR * cost_ns, UNCOMMITTED_NS_MAX)
 
     def commit(self) -> Committed | None:
-        """Write the rest of the table to the run file, close that, and return the report for the
-        coordinator. Return None if no split was mapped since the last commit."""
+        """Write the map output that is still in memory to the current run file, close that file,
+        and return the report for the coordinator.
+
+        Return None if no split was mapped since the last call.
+        """
         if not self._attempts:
             return None
         started_at = monotonic_ns()
@@ -217,7 +223,8 @@ class Executor:
         return done
 
     def abandon(self) -> None:
-        """Drop all uncommitted splits, and delete their file."""
+        """Discard the map output of all splits since the last `commit`, and delete the unfinished
+        file that holds a part of it."""
         if self._writer is not None:
             self._writer.abandon()
         self._input.close()
@@ -234,7 +241,8 @@ class Executor:
         self._last_task = -2
 
     def _spill(self) -> None:
-        """Spill the table: write it as a sorted section of the current run, and empty it."""
+        """Append the map output in memory to the current run file as one sorted section, and empty
+        the in-memory table."""
         writer = self._run_writer()
         if self.keys:
             self._keys_written += self.keys
@@ -242,8 +250,8 @@ class Executor:
             writer.add_section(self._first_task, segments)
 
     def _run_writer(self) -> RunWriter:
-        """Return the writer of the current run file, and create that file if this is its first
-        use."""
+        """Return the writer of the file that receives this worker's map output until the next
+        `commit`, and create that file if this is its first use."""
         if self._writer is None:
             config = self.config
             path = os.path.join(config.scratch, f"run-{self._attempts[0]}-{os.getpid()}")
@@ -253,8 +261,8 @@ class Executor:
     # --- reduce ---
 
     def reduce(self, task: Reduce) -> Reduced:
-        """Merge one partition of all run files, and reduce it to a new output file. Raises
-        AttemptFailed, for example if a run file is damaged."""
+        """Merge one partition from all files of map output, and reduce it to a new output file.
+        Raises AttemptFailed, for example if one of those files is damaged."""
         self.set_up()
         self._update_progress(task.attempt, progress.REDUCING, task.partition)
         name = f"part-{task.partition}-{task.attempt}-{os.getpid()}"
@@ -296,7 +304,7 @@ class Executor:
         return self.output_format.convert(self.job, path)
 
     def _merge_arguments(self, task: Reduce) -> dict[str, Any]:
-        """Return the keyword arguments that every merge kernel of this reduce task gets."""
+        """Return the keyword arguments that every compiled merge function gets in this task."""
         job, memory = self.config.job, self.config.memory
         return {"job": job, "partition": task.partition, "memory": memory, "page": self.page}
 
@@ -304,14 +312,15 @@ class Executor:
 
     @property
     def keys(self) -> int:
-        """Return the number of keys in the table."""
+        """Return the number of keys of map output that the worker holds in memory."""
         raise NotImplementedError
 
     def _read_block(self, task: Map, block: Block) -> None:
         raise NotImplementedError
 
     def _read_range(self, task: Map) -> bool:
-        """Let a compiled kernel read the task's range of a file directly, and return True.
+        """Hook for subclasses whose compiled kernel can read the task's byte range straight from
+        the file: do so, and return True.
 
         Return False if that is not possible; the range is then passed to `_read_block` block by
         block.
@@ -319,14 +328,16 @@ class Executor:
         return False
 
     def _finish_map(self) -> None:
-        """Before a commit, move any map output that is still buffered elsewhere into the table."""
+        """Hook for subclasses that buffer map output outside the in-memory table: move it into the
+        table, which is about to be written to disk."""
 
     def _clear_table(self) -> None:
         raise NotImplementedError
 
     def _on_split_gap(self, task: Map) -> None:
-        """Prepare for a split that does not directly follow the one that this worker has mapped
-        last."""
+        """Hook that runs before a split that does not directly follow the one that this worker has
+        mapped last. A subclass whose values must keep the order of the input writes its in-memory
+        table to disk here."""
         if not self.keys:
             self._first_task = task.task
 
@@ -334,8 +345,7 @@ class Executor:
         raise NotImplementedError
 
     def _free_table_memory(self) -> None:
-        """Before a reduce task, free memory that the in-memory table holds, so that the merge can
-        use it."""
+        """Before a reduce task, free the memory that held map output, for use by the merge."""
 
     def _merge_partition(self, segments: list[SegmentRange], out: int, task: Reduce) -> MergedPart:
         """Write the merged partition to `out`."""
@@ -413,10 +423,11 @@ class Executor:
 
 
 def _reading_phase(task: Map) -> int:
-    """Return the phase to show on the progress page while a task's input is read.
+    """Return the phase that a worker shows to the coordinator while it reads a task's input:
+    `READING` for local files, and `MAPPING` for a URL.
 
-    It is `READING` for local files, and `MAPPING` for a URL. In `MAPPING`, a heartbeat keeps the
-    worker from counting as hung. That is safe because a download has a timeout of its own.
+    In `MAPPING`, a heartbeat keeps the worker from counting as hung. That is safe because a
+    download has a timeout of its own.
     """
     is_remote = is_url(task.location) or any(is_url(file[2]) for file in task.files if file[2])
     return progress.MAPPING if is_remote else progress.READING

@@ -157,10 +157,10 @@ def _extract(
 def _note_found(
     report: InputReport, kind: str, name: str, count: int, block: Block, first: int
 ) -> None:
-    """Note that `count` records of a block have the field `name`.
+    """Add to `report` that `count` records of a block have the field `name`.
 
-    If none has it, also note which fields the record at index `first` has instead, for the error
-    message.
+    If `count` is 0, also add which fields the record at index `first` has instead, for the error
+    message in case no record of the job has the field.
     """
     report.note(InputNote(kind, name, count))
     key = f"{block.document.format} {kind} {name}"

@@ -19,8 +19,8 @@ from engine.runtime.termination import flush_streams
 from engine.wire.codec import decode, encode
 
 PIPE_CLOSED = progress.PAGE_WORDS
-"""Index of an extra word after the progress page. The worker sets it to 1 if the job's code has
-closed its socket, so that the parent can explain the exit."""
+"""Index of a flag in the memory that a worker shares with its parent. The worker sets it to 1 if
+the job's code has closed the worker's socket, so that the parent can explain the exit."""
 
 
 def to_packet(message: object) -> bytes:

@@ -110,8 +110,9 @@ class HookRunner:
 
     @contextmanager
     def running(self, name: str) -> Iterator[None]:
-        """Context for a call of the hook `name`. It shows the hook on the progress page, and turns
-        its exception into an AttemptFailed with a message for the user."""
+        """Context for a call of the job's hook `name`, such as "setup". It lets the coordinator see
+        that the hook is running, and turns its exception into an AttemptFailed with a message for
+        the user."""
         page, subject = self._page, self._split if name.endswith("_split") else ""
         reason = TEARDOWN if name == "teardown" else "user"
         before = page[progress.PHASE]

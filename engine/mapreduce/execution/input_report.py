@@ -21,8 +21,9 @@ INSPECTED_BYTES = 64 << 10
 """Number of bytes from the beginning of a file that `InputReport.inspect` should get. It is enough
 to reach past any licence text before a book."""
 NOTES_MAX = 100
-"""Number of documents that one report of a worker names for each kind of note. Further ones are
-only counted."""
+"""Number of documents that one report of a worker names for each kind of problem, such as malformed
+text. Further ones are only counted, except for unreadable or doubtful documents, which have higher
+limits."""
 NAME_CHARACTERS_MAX = 2 << 20
 """Limit for the characters that one report of a worker spends on naming unreadable or doubtful
 documents. The first `NOTES_MAX` documents of each kind do not count. The limit is needed because a
@@ -113,22 +114,25 @@ class InputReport:
     # --- notes ---
 
     def notes(self) -> tuple[InputNote, ...]:
-        """Return the notes, one for each kind and document."""
+        """Return what this worker has noticed about its input documents, such as malformed text:
+        one `InputNote` for each kind of finding and document."""
         return tuple(note for notes in self._notes.values() for note in notes.values())
 
     def note(self, note: InputNote) -> None:
-        """Add a note about a document."""
+        """Record a finding about an input document, such as malformed text, for the worker's next
+        report to the coordinator."""
         notes = self._notes.setdefault(note.kind, {})
         if note.path not in notes and len(notes) >= NOTES_MAX:
             note = self._further_note(note, len(notes))
         notes[note.path] = add_notes(notes.get(note.path), note)
 
     def _further_note(self, note: InputNote, count: int) -> InputNote:
-        """Return the note to store in place of `note` once the report already has `NOTES_MAX` or
-        more notes of that kind. `count` is their number.
+        """Return what to store for `note`, a finding about an input document, if `count` findings
+        of its kind are stored already and `count` has reached `NOTES_MAX`.
 
-        A note that names an unreadable or doubtful document is kept if the report has room for it.
-        Any other is replaced by a note that counts the document without naming it.
+        A finding that the document is unreadable or doubtful is kept as long as the limits
+        `NAMES_MAX` and `NAME_CHARACTERS_MAX` allow. In all other cases, the result only counts the
+        document, without its name.
         """
         if note.kind in NAMING_KINDS:
             self._name_characters += len(note.path) + len(note.detail)

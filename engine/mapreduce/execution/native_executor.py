@@ -85,7 +85,7 @@ class NativeExecutor(CountExecutor):
 
     @property
     def keys(self) -> int:
-        """Return the number of distinct words in the table."""
+        """Return the number of distinct words whose counts the worker holds in memory."""
         return self._table.keys
 
     def _clear_table(self) -> None:

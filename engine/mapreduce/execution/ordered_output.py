@@ -79,10 +79,11 @@ class OrderedOutput(TaskOutput):
         return writer.lines, writer.lines, writer.size, writer.digest
 
     def _pieces(self, partition: Partition, form: OutputFormat) -> Generator[Any, None, None]:
-        """Yield the output of a partition in pieces, each as (number of rows, their bytes).
+        """Yield the contents of one output file in order, as tuples (number of rows, their bytes).
 
         If map tasks have stored encoded pairs instead of finished rows, these are formatted first.
-        Pieces of an Arrow table, which have a third item, are yielded unchanged.
+        Parts of an encoded Arrow table are yielded unchanged, with a third item that is true for
+        the table's last part.
         """
         self.skipped_keys = []
         if self._has_pairs:

@@ -107,8 +107,8 @@ class PythonExecutor(Executor):
             self._hooks.tear_down()
 
     def abandon(self) -> None:
-        """Drop all uncommitted splits. If a split is in progress, its `end_split` hook is called,
-        and the pairs from that are dropped too."""
+        """Discard the map output of all splits since the last `commit`. If a split is in progress,
+        the job's `end_split` hook is called, and the pairs from that are discarded too."""
         self._split_document = None
         self._hooks.abandon_split()
         super().abandon()
@@ -118,7 +118,7 @@ class PythonExecutor(Executor):
 
     @property
     def keys(self) -> int:
-        """Return the number of keys in the table."""
+        """Return the number of keys of map output that the worker holds in memory."""
         return self._table.keys
 
     # --- map ---
@@ -138,8 +138,9 @@ class PythonExecutor(Executor):
         return report
 
     def _start_split(self, block: Block) -> None:
-        """Call `end_split` and `start_split` if this block begins another document or chunk. So the
-        records between the two hooks never come from several documents."""
+        """Call the job's hooks `end_split` and `start_split` if this block of input begins another
+        document, or another chunk of a compressed file or similar stream. So the records between
+        the two hooks never come from several documents."""
         document = self._input.file_number, self._input.chunk_number, block.document.path
         if document != self._split_document:
             self._end_split()
@@ -178,8 +179,12 @@ class PythonExecutor(Executor):
             self._report.note_malformed(block)
 
     def _begin_block(self, task: Map, block: Block, records: int, memory: int) -> None:
-        """Prepare to map a block: call the split hooks if they are due, number its records, reserve
-        `memory` bytes for them, and show its archive member on the progress page."""
+        """Prepare to map a block of input that has `records` records.
+
+        Call the job's `end_split` and `start_split` if a new document begins, number the records,
+        and deduct `memory` bytes for them from the memory for map output. If the block is from an
+        archive, show the member's name to the coordinator, for error messages.
+        """
         # How many empty splits follow the end of a stream depends on the timing.
         if records and self._hooks.has_split_hooks:
             self._start_split(block)
@@ -234,8 +239,8 @@ class PythonExecutor(Executor):
         return bind_input(self.job, *block.document[:3])
 
     def _feed(self, function: MapFunction, document: str, records: list[Any]) -> None:
-        """Call `function` for each record, and add its pairs to the table. There is no handling of
-        bad records, so the function must not fail."""
+        """Call `function` for each record, and store its pairs as map output. There is no handling
+        of bad records, so the function must not fail."""
         done = 0
         while done < len(records):
             done = self._table.feed(function, document, records, done)
@@ -254,8 +259,12 @@ class PythonExecutor(Executor):
         return save_and_map
 
     def _make_room(self) -> None:
-        """Move buffered rows into the table. If the table is then full, run the job's combiner, and
-        write the table to disk unless the combiner has freed half of the memory."""
+        """Keep the map output in memory within its limit.
+
+        Move the buffered output rows of a job without `reduce` into the in-memory table. If the
+        table is full, run the job's combiner, and write the table to disk unless it is then less
+        than half full.
+        """
         self.output.flush(self.page[progress.TASK])
         if not self._table.full:
             return
@@ -276,7 +285,9 @@ class PythonExecutor(Executor):
             raise self._wrap_error("combine", error) from error
 
     def _wrap_error(self, method: str, error: BaseException) -> BaseException:
-        """Return an AttemptFailed if the job's own code failed for a key, else the error itself."""
+        """Return the exception to raise for an `error` that occurred while map output was stored.
+        If the job's `method`, such as "combine", has failed for a key, it is an AttemptFailed that
+        names the key. Otherwise it is `error` itself."""
         table = self._table
         if table.failed_key is None:
             return error
@@ -304,8 +315,8 @@ class PythonExecutor(Executor):
     # --- reduce ---
 
     def reduce(self, task: Reduce) -> Reduced:
-        """Reduce one partition of all runs to a new file, and report the keys that were skipped.
-        Raises AttemptFailed."""
+        """Reduce one partition of all map output to a new file, and report the keys that were
+        skipped. Raises AttemptFailed."""
         self.output.skipped_keys = []
         report = super().reduce(task)
         skipped = self.output.skipped_keys

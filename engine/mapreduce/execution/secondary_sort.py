@@ -114,8 +114,8 @@ class ValueSorter:
 
     @contextmanager
     def _own_damage(self) -> Iterator[None]:
-        """Context that reports a damaged block as damage to the sort's temporary file, so that no
-        run file is blamed for it."""
+        """Context that turns a DamagedBlock into a DamagedData error that names the sort's
+        temporary file. Otherwise the damage would be blamed on a file of map output."""
         try:
             yield
         except DamagedBlock as error:

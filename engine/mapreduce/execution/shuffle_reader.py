@@ -34,7 +34,7 @@ INDEX_CACHE_BYTES = 16 << 20
 """Memory for the cached indexes of run files in one worker. It is enough for 2 million segments."""
 
 RunFile = tuple[int, str, int, int]
-"""A run file as a `Reduce` message names it: (number, path, size, digest)."""
+"""A sorted file of map output as a `Reduce` message names it: (number, path, size, digest)."""
 
 
 class DamagedRun(Exception):
@@ -49,8 +49,8 @@ class DamagedRun(Exception):
 
 
 class _RunSegment(Record):
-    """A byte range of a run file that holds the sorted data of one partition. A run has one for
-    each time that the worker's table was written to it."""
+    """A byte range in a file of map output that holds sorted data of one partition. The file has
+    one such range for each time that the worker spilled its memory to it."""
 
     task: int
     run: RunFile
@@ -208,7 +208,8 @@ def _open_file(run: RunFile) -> int:
 
 
 def _group_by_run(run_segments: _Group, limit: int) -> Iterator[_Group]:
-    """Yield groups with segments of at most `limit` runs each."""
+    """Yield the sorted byte ranges `run_segments` in consecutive groups, each of which comes from
+    at most `limit` files."""
     group: _Group = []
     runs: set[RunFile] = set()
     for segment in run_segments:
@@ -222,7 +223,7 @@ def _group_by_run(run_segments: _Group, limit: int) -> Iterator[_Group]:
 
 
 def open_runs_max() -> int:
-    """Return the number of runs that can be open at one time."""
+    """Return the number of files of map output that a reduce task may have open at one time."""
     import resource
 
     soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]

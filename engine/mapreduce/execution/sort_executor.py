@@ -36,17 +36,20 @@ class SortExecutor(Executor):
         memory = max(config.memory - RESERVED_BYTES, config.memory // 2)
         self._table = record_sort.RecordTable(memory, self._record_bytes, page)
         self._split_bytes = 0
-        """Bytes by which the last split has filled the table, as an estimate for the next one."""
+        """Bytes of memory that the records of the last split took, as an estimate for the next one.
+        """
 
     @property
     def keys(self) -> int:
-        """Return the number of records in the table."""
+        """Return the number of records that the worker holds in memory for sorting."""
         return self._table.records
 
     def should_commit(self) -> bool:
-        """Return whether to write the table to a run file (commit) now. That is so if
-        `Executor.should_commit` says so, or if the table is full: it has been spilled already, or
-        has no room for another split."""
+        """Return whether to write the records in memory to disk and report them now.
+
+        That is so if `Executor.should_commit` says so, or if memory is short: records had to be
+        spilled already, or another split would not fit.
+        """
         full = self._keys_written or (self.keys and self._table.room < self._split_bytes)
         return bool(full) or super().should_commit()
 

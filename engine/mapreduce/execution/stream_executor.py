@@ -213,8 +213,12 @@ def _sorted_texts(batches: Iterable[list[str]], memory: int) -> Iterator[str]:
 
 
 def _refuse_skip(method: str, skip: tuple[int, ...]) -> None:
-    """Fail a task if the coordinator asks to skip a record of it. A whole command is timed as one
-    record, so `--skip-bad` cannot leave out just the bad line."""
+    """Raise AttemptFailed if `skip`, the records that the coordinator wants skipped after a
+    timeout, is not empty.
+
+    `--record-timeout` limits a whole shell command, so it is not known which line was slow, and
+    `--skip-bad` cannot leave it out.
+    """
     if skip:
         text = f"the {method} command took longer than --record-timeout"
         raise AttemptFailed(

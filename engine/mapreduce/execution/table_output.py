@@ -33,9 +33,11 @@ _is_arrow_dtype = re.compile(r"[<|]([biuf][1248]|[mM]8\[[mun]?s]|M8\[D])").fullm
 
 
 class _Encoded:
-    """An encoded Arrow table, which the compiled loop around `map` buffers as if it were one row.
+    """The bytes of an encoded Arrow table, wrapped so that they can wait in the same buffer as
+    single output rows.
 
-    Its `len` is its size in bytes, because the loop adds up `len` to know when its buffer is full.
+    Its `len` is its size in bytes, because the compiled loop around `map` adds up `len` to know
+    when that buffer is full.
     """
 
     def __init__(self, rows: int, data: memoryview) -> None:

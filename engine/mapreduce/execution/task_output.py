@@ -25,7 +25,7 @@ from engine.storage.sorted_runs import SegmentRange
 
 
 class Partition(Record):
-    """The input of one reduce task: the data of its partition in all runs."""
+    """The input of one reduce task: the data of its partition in all files of map output."""
 
     segments: list[SegmentRange]
     reader_arguments: dict[str, Any]
@@ -38,7 +38,8 @@ class TaskOutput:
     """Base class for the ways to store the pairs of `map` and to write output files from them."""
 
     formats_rows = False
-    """True if map tasks format the rows of the output at once, and buffer them until `flush`."""
+    """True if map tasks format the rows of the output files right away, as in a job without
+    `reduce`, and buffer them until `flush`."""
 
     def __init__(self, config: JobConfig, job: Job) -> None:
         self.config, self.job = config, job

@@ -49,8 +49,8 @@ class TaskRunner:
             self.report_failure(task, AttemptFailed("user", text, 0, format_traceback(error)))
 
     def report_failure(self, task: object, error: AttemptFailed) -> None:
-        """Discard the map output that this worker has not committed, and send the coordinator a
-        `Failed` message with the error."""
+        """Discard the map output that this worker has not yet reported as written to disk, and send
+        the coordinator a `Failed` message with the error."""
         self.executor.abandon()
         attempt = getattr(task, "attempt", 0)
         self.send(messages.Failed(attempt, error.reason, error.text, error.run, error.detail))

@@ -104,8 +104,9 @@ class IndexExecutor(_TextExecutor):
         self._words.clear()
 
     def _on_split_gap(self, task: Map) -> None:
-        """Do nothing. Other jobs write their table to disk before a split that is not the next one,
-        to keep values in order, but an index does not need that order."""
+        """Do nothing. Before a split that does not follow the last one, other jobs spill their map
+        output to disk to keep values in the order of the input. An index does not need that order.
+        """
 
     def _read_block(self, task: Map, block: Block) -> None:
         if not block.offset and not self.documents.reading.field:

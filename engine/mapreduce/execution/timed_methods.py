@@ -16,8 +16,9 @@ from engine.mapreduce.progress import PHASE, RECORD_STARTED_AT, TIMED_METHODS
 
 
 class _TimedMethod:
-    """Wrapper that shows a method's phase and start time on the progress page during each call.
-    Other attributes are passed through to the method."""
+    """Wrapper of a job's `combine` or `partition` that shows each call and its start time to the
+    coordinator, which enforces `--record-timeout`. Other attributes are passed through to the
+    method."""
 
     def __init__(self, method: Callable[..., Any], phase: int, page: memoryview) -> None:
         self._method, self._phase, self._page = method, phase, page

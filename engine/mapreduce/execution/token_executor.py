@@ -100,8 +100,8 @@ class TokenExecutor(CountExecutor):
         self._path, self._group = "", b""
         self._held: list[bytes] = []
         self._context = b""
-        """The last words before the text in `_held`, which are needed to form the n-grams that
-        cross into it."""
+        """The words of the current document just before the text that is waiting to be counted.
+        They are needed to form the n-grams that continue into that text."""
         self._target: Table | None = None
 
     def _new_table(self) -> Table:
@@ -128,8 +128,11 @@ class TokenExecutor(CountExecutor):
         return self._whole.keys + self._parts.keys + self._waiting_bytes // 16
 
     def should_commit(self) -> bool:
-        """Return whether to commit now. In the middle of a large document the commit is postponed,
-        since cutting the document would add a section to the run file."""
+        """Return whether to write the counts to disk and report them now.
+
+        In the middle of a large document, that is postponed for up to `UNCOMMITTED_NS_MAX`, since
+        the words of a partial document need an extra sorted section in the file.
+        """
         can_wait = self._target is self._whole and self._uncommitted_ns < UNCOMMITTED_NS_MAX
         return not can_wait and super().should_commit()
 
@@ -229,8 +232,12 @@ class TokenExecutor(CountExecutor):
         self._count_part(tokens, position, self._group, self._identifier())
 
     def _end_document(self, *, is_whole: bool = True) -> None:
-        """Finish counting the current document. With `is_whole=False`, this worker has seen only a
-        part of it, whose words are written with the document's identifier."""
+        """Finish counting the current document.
+
+        With `is_whole=False`, this worker has seen only a part of it. Its words are then written
+        with the document's identifier, so that the reduce task counts the document once per word
+        even if other workers have read the rest.
+        """
         if not self._path:
             return
         if self._target is None and is_whole:
@@ -292,7 +299,12 @@ class TokenExecutor(CountExecutor):
         return partition(group, self.config.partitions) if self._by else 0
 
     def _append(self, table: Table, group: bytes, identifier: bytes = b"") -> None:
-        """Write a table to the unfinished section of the run file, and empty the table."""
+        """Append the word counts in `table` to the worker's file of map output, and empty the
+        table.
+
+        `group` is the prefix of the keys with `--by`. `identifier` names the document if the counts
+        come from only a part of one.
+        """
         writer, first = self._run_writer(), self._partition_of(group)
         self._records += table.words
         if not isinstance(table, WordTable) and table.left_out and text_option(self.job, "table"):

@@ -53,9 +53,12 @@ PLACE_BYTES = 64 << 10
 """Bytes that are read at each sampled position of a file."""
 STREAM_BLOCK_BYTES = 32 << 10
 STREAM_BLOCKS_MIN = 32
-"""Lower bound for the limit on how many blocks of `STREAM_BLOCK_BYTES` are kept as the sample of a
-stream, such as a compressed file. The whole stream is decoded in order to pick evenly spaced
-blocks."""
+"""Number of blocks of a compressed file or other stream that the sampler may always hold. If many
+positions are sampled in the stream, it may hold two for each instead.
+
+The whole stream is decoded. Whenever the limit is exceeded, every second block is dropped, so that
+the rest stay evenly spaced.
+"""
 KEYS_PER_PLACE = 2000
 """Maximum number of keys in the sample from one position. If `map` yields more, every Nth is kept,
 with the weight N."""
@@ -277,8 +280,8 @@ class _Sampler:
 
 
 def _spread(blocks: Iterable[Block], places: int) -> list[Block]:
-    """Read a stream of unknown length to its end, and return evenly spaced blocks of it: a few for
-    each of `places` sampled positions."""
+    """Read a stream of unknown length to its end, and return an evenly spaced sample of its blocks:
+    at most `2 * places`, or `STREAM_BLOCKS_MIN` if that is more."""
     kept: list[Block] = []
     stride = 1
     for number, block in enumerate(blocks):

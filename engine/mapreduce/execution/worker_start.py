@@ -31,11 +31,11 @@ HEARTBEAT_PHASES = sum(
         *progress.HOOK_PHASES,
     )
 )
-"""Bit mask of the phases in which a thread updates the heartbeat, because the worker may otherwise
-show no progress for long.
+"""Bit mask of the phases of a task in which a thread sends heartbeats to the coordinator, because
+the worker may otherwise show no progress for long.
 
-Reading is not among these phases. A worker that reads updates its progress page anyway, so an
-unchanged page then means that the disk hangs.
+Reading is not among these phases. A worker that reads shows progress anyway, so a lack of it then
+means that the disk hangs.
 """
 
 

@@ -101,9 +101,12 @@ class ProgressMeter:
             self._map_ended_at = now
 
     def _add_run(self, tasks: tuple[int, ...], sizes: Sequence[int]) -> None:
-        """Add the partition sizes of a run file to `partition_bytes`. If the file has splits that
-        were counted before and have been mapped again, the sizes are scaled down to the share of
-        its new splits."""
+        """Add `sizes`, the bytes of each partition in the output of the map tasks `tasks`, to the
+        job's totals.
+
+        If some of these tasks were counted before and have run again, the sizes are scaled down to
+        the share of the new ones.
+        """
         new = [task for task in tasks if not self._counted[task]]
         for task in new:
             self._counted[task] = 1
@@ -111,8 +114,8 @@ class ProgressMeter:
             self.partition_bytes[partition] += size * len(new) // len(tasks)
 
     def _read_partition_bytes(self, run: messages.RunAccepted) -> list[int]:
-        """Read the size of each partition from the index of a run file that was written before the
-        job was resumed."""
+        """Read the size of each partition from a file of map output that was written before the job
+        was resumed."""
         planned = self.plan.planned
         try:
             with open_run(run.path, job=planned.job, partitions=planned.partitions) as reader:
@@ -151,7 +154,7 @@ class ProgressMeter:
         return self.partition_bytes[partition] + 1
 
     def _bytes_mapped(self) -> int:
-        """Return the input bytes that are committed, or in the table of a living worker."""
+        """Return the input bytes whose map output is on disk or in a living worker's memory."""
         scheduler = self.scheduler
         if scheduler.job_state.map_done:
             return self.bytes_total
@@ -179,7 +182,12 @@ class ProgressMeter:
         return sum(one.input_bytes or one.bytes for one in counters)
 
     def _position(self, page: Sequence[int], start: int, committed: messages.Counters) -> int:
-        """Return the bytes of its current split that a worker has mapped."""
+        """Estimate how many bytes of its current split a worker has mapped.
+
+        `page` is the progress that the worker shows in shared memory, and `start` is the split's
+        offset. `committed` has the totals of the finished map tasks, which give the mean size of a
+        record.
+        """
         if self.plan.job.native:
             return max(0, page[progress.OFFSET] - start)
         # A Python job reads a whole block first, so its offset says nothing about `map`.

@@ -67,8 +67,9 @@ class Timeline:
             self._free_at[span.node] = now
 
     def committed(self, numbers: Iterable[int], now: float) -> None:
-        """Record that a worker has committed the attempts `numbers`. The time since its last report
-        becomes a span of the kind "commit"."""
+        """Record that a worker has written the output of the map attempts `numbers` to disk. The
+        time since it finished the last of them becomes a bar of the kind "commit" in the timeline.
+        """
         for number in numbers:
             self.reported(number, now)
         spans = [self.open[number] for number in numbers if number in self.open]
@@ -79,7 +80,7 @@ class Timeline:
 
     def close(self, number: int, now: float, outcome: str) -> None:
         """Record the final outcome of an attempt. If its worker had not started it yet, the attempt
-        leaves no span."""
+        gets no bar in the timeline."""
         span = self.open.pop(number, None)
         if span is None:
             return
@@ -103,7 +104,8 @@ class Timeline:
         self._free_at.pop(node, None)
 
     def spans(self, now: float) -> list[Span]:
-        """Return all spans in the order of their starts; those that are running end `now`."""
+        """Return the timeline's bars, each the time that a worker has spent on a task, in the order
+        of their starts. Those that are still running end `now`."""
         running = [self._until(self.open[q[0]], now) for q in self._queues.values() if q]
         waiting = [span for span in self.open.values() if span.outcome != "running"]
         if len(waiting) > SPANS_MAX:
@@ -131,11 +133,11 @@ class Timeline:
 
 
 def merge_spans(spans: list[Span]) -> list[Span]:
-    """Reduce the number of spans by merging those of one worker and kind that begin in the same
-    interval of time.
+    """Reduce the number of bars in a timeline by merging those of one worker and kind of task that
+    begin in the same interval of time.
 
-    The intervals are as short as `SPANS_MAX` allows. Spans with different outcomes are never
-    merged, so a failure stays visible.
+    The intervals are as short as `SPANS_MAX` allows. Bars with different outcomes are never merged,
+    so a failure stays visible.
     """
     duration = max(span.end for span in spans) or 1.0
     intervals = SPANS_MAX

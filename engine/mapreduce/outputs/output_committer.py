@@ -293,11 +293,12 @@ class OutputDirectory:
     def publish(
         self, work: Publish, manifest: dict[str, Any], crash_point: Callable[[str], None]
     ) -> tuple[int, ...]:
-        """Carry out the scheduler's `Publish` request; return the partitions that must be reduced
-        again.
+        """Rename the output files of `work` into place, write the manifest, and return an empty
+        tuple.
 
-        These are the partitions whose file is lost, or all of them if their rows disagree about how
-        pairs fill the columns.
+        If that is not possible yet, return the partitions that must be reduced again. These are the
+        partitions whose file is missing or damaged, or all of them if reduce tasks have made
+        conflicting guesses about which parts of a pair go into which of the `output_columns`.
         """
         if notes := dict(work.totals).get("notes"):
             from engine.mapreduce.outputs.output_notes import revise_layout
@@ -379,11 +380,12 @@ class OutputDirectory:
         return ""
 
     def _record_names(self, new: set[str]) -> None:
-        """Save the names of the old and the new output files in `.job/published`, before the old
-        manifest that lists them is deleted.
+        """Save the names of the `new` output files and of those that they replace in
+        `.job/published`, so that a cleanup after a crash knows which files it may delete.
 
-        A later cleanup cannot recognize them by name alone: `mr-out-0.gz` may be a copy that the
-        user has made.
+        This must happen before the old manifest is deleted. Names alone would not show whose the
+        files are: `mr-out-0.gz` may be a copy that the user has made. Plain names such as
+        `mr-out-0` are not saved.
         """
         old = listed_outputs(read_manifest(self.path))
         names = [name for name in new | old | self._recorded_names() if not _is_plain_output(name)]

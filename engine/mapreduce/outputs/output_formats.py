@@ -166,7 +166,8 @@ class OutputFormat(Record):
             return TableLayout(*self.table().read_layout(source))
 
     def without_surplus(self, layouts: Sequence[TableLayout]) -> list[int]:
-        """Return the indexes of the files to publish if empty ones are unwanted.
+        """Return the indexes of the output files to publish if empty ones are unwanted. `layouts`
+        says for each file whether it has rows.
 
         CSV and JSON files without rows mislead other programs, and are left out. If all of them are
         empty, the first is kept. Parquet files are never left out.

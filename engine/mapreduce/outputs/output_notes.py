@@ -21,74 +21,90 @@ from engine.storage.files import write_atomically
 
 # Shown by a row:
 NAMED = f"{NOTE_PREFIX}named "
-"""Note that a value's fields were written to the columns with their names. It is followed by the
-number of columns before the first such field."""
+"""Marker that a task records if it has written a dict's or dataclass's fields to the output columns
+with their names. The number of columns before the first such field is appended to it."""
 KEYED = f"{NOTE_PREFIX}keyed"
-"""Note that a row of two columns had the key in the first and a whole tuple in the second."""
+"""Marker that a task records if, with two output columns, it has written a pair's key to the first
+and its whole tuple value to the second."""
 # Assumed for a row:
 KEY_WIDTH = f"{NOTE_PREFIX}key width "
-"""Note that a key was written to the columns before a value's named fields. It is followed by the
-number of columns that the key took."""
+"""Marker that a task records if it has written a key to the output columns before a value's named
+fields. The number of columns that the key took is appended to it."""
 KEYLESS = f"{NOTE_PREFIX}keyless"
-"""Note that a key of None was left out, and the two items of its tuple value filled the two
-columns."""
+"""Marker that a task records if, with two output columns, it has left out a key of None and written
+the two items of the tuple value to the columns."""
 WHOLE = f"{NOTE_PREFIX}whole"
-"""Note that a dict, dataclass or named tuple was written as one cell, and not spread over
-columns."""
+"""Marker that a task records if it has written a dict, dataclass or named tuple as one cell, and
+not spread it over the output columns."""
 WHOLE_WITH_FIELD = f"{NOTE_PREFIX}whole with the field "
-"""Note that a dict or similar value was written as one cell, although it has a field with the name
-of that column. It is followed by that name."""
+"""Marker that a task records if it has written a dict or similar value as one cell, although the
+value has a field with the name of that column. That name is appended to it."""
 # For a warning:
 FORMULA = f"{NOTE_PREFIX}formula "
-"""Note for a warning: a CSV cell looks like a spreadsheet formula. It is followed by the name of
-the column."""
+"""Marker that makes the job warn that a CSV cell looks like a spreadsheet formula. The name of the
+column is appended to it."""
 TIME_COLUMN = f"{NOTE_PREFIX}time "
-"""Note for a warning: a Parquet column has the type `time`, which Spark refuses by default. It is
-followed by the name of the column."""
+"""Marker that makes the job warn that a Parquet column has the type `time`, which Spark refuses by
+default. The name of the column is appended to it."""
 NANOSECONDS = f"{NOTE_PREFIX}nanoseconds "
-"""Note for a warning: a column from `map_batch` has lost its nanoseconds. It is followed by the
-column's type and the job's name."""
+"""Marker that makes the job warn that a column from `map_batch` has lost its nanoseconds. The
+column's type and the job's name are appended to it."""
 CUT_COLUMN = f"{NOTE_PREFIX}cut "
-"""Note for a warning: times were cut to microseconds when they were written to Parquet. It is
-followed by the name of the column."""
+"""Marker that makes the job warn that times were cut to microseconds when they were written to
+Parquet. The name of the column is appended to it."""
 KEY_TYPES = f"{NOTE_PREFIX}key types "
-"""Note of the types that the keys of one batch had, to warn if they differ between batches. It is
-followed by `LINE.ITEM:TYPE,TYPE`: the line of the `yield`, the position in a tuple key, and the
-types."""
+"""Marker with which a task records the types of the keys that `map_batch` has yielded, so that the
+job can warn if they differ between batches.
+
+`LINE.ITEM:TYPE,TYPE` is appended to it: the line of the `yield`, the position in a tuple key, and
+the types.
+"""
 TWO_TUPLES = f"{NOTE_PREFIX}two tuples"
-"""Note for a warning: `map_batch` has yielded two equally long tuples of constants. They count as
-one key and one value, but were probably meant as columns."""
+"""Marker that makes the job warn that `map_batch` has yielded two equally long tuples of constants.
+They count as one key and one value, but were probably meant as columns."""
 LOST_TYPE = f"{NOTE_PREFIX}lost type "
-"""Note for a warning: a column will reach the next step of the pipeline with another type. It is
-followed by the column's name, the job's name and the type."""
+"""Marker that makes the job warn that a column will reach the next step of the pipeline with
+another type. The column's name, the job's name and the type are appended to it."""
 
 LAYOUT_FILE = "layout"
 _SHOWN = "_engine_layout"
 
 
 def notes_of(job: Job | type[Job]) -> dict[str, int]:
-    """Return the dict in which notes about a job's output are recorded, as `notes[name] = 1`. It is
-    the dict of the job's counters. If `job` is a class and not an instance, it is a new dict, so
-    the notes are discarded."""
+    """Return the dict in which a task records markers about its output rows, such as `FORMULA`, as
+    `notes[marker] = 1`.
+
+    It is the dict of the job's counters. If `job` is a class and not an instance, it is a new dict,
+    so the markers are discarded.
+    """
     return {} if isinstance(job, type) else job_counters(job)
 
 
 def shown_layout(job: Job | type[Job]) -> Collection[str]:
-    """Return the notes on how pairs fill the columns, which `load_layout` has read from an earlier
-    round of reduce tasks. There are none in the first round."""
+    """Return the markers, such as `KEYED`, that say which parts of a pair go into which of the
+    job's `output_columns`.
+
+    There are none unless the reduce tasks are being repeated after a wrong guess, and `load_layout`
+    has read what the first runs found out.
+    """
     shown: Collection[str] = vars(job).get(_SHOWN, ())
     return shown
 
 
 def key_width_max(notes: Collection[str]) -> int | None:
-    """Return how many leading columns are free for the key, because no row has filled them with a
-    named field. Return None if no row had named fields."""
+    """Return how many leading output columns a key may fill: those before the first column that any
+    row has filled with a named field of its value.
+
+    `notes` are the markers that tasks have recorded about their rows. Return None if no row had
+    named fields.
+    """
     return min(map(int, _details(notes, NAMED)), default=None)
 
 
 def load_layout(job: Job, parts_path: str) -> None:
-    """Load into a job what an earlier round of reduce tasks has found out about how pairs fill the
-    columns, if `revise_layout` has saved anything."""
+    """Tell the job which parts of a pair go into which of its `output_columns`, if `revise_layout`
+    has saved that in the folder `parts_path` after a wrong guess. Otherwise the job has to guess.
+    """
     try:
         with open(os.path.join(parts_path, LAYOUT_FILE)) as file:
             vars(job)[_SHOWN] = file.read().split("\n")
@@ -97,8 +113,12 @@ def load_layout(job: Job, parts_path: str) -> None:
 
 
 def revise_layout(notes: Collection[str], parts_path: str) -> bool:
-    """Return whether all reduce tasks must run again, because some have guessed wrongly how pairs
-    fill the columns. If so, save the right layout for them in `parts_path`."""
+    """Return whether all reduce tasks must run again, because some have guessed wrongly which parts
+    of a pair go into which of the job's `output_columns`.
+
+    `notes` are the markers that the tasks have recorded about their rows. If a guess was wrong,
+    save the right answer for the tasks in the folder `parts_path`.
+    """
     width, has_field = key_width_max(notes), any(_details(notes, WHOLE_WITH_FIELD))
     if width is None and has_field and WHOLE not in notes:
         width = 1  # every value has the field of the column, and unknown ones
@@ -115,7 +135,8 @@ def revise_layout(notes: Collection[str], parts_path: str) -> bool:
 
 
 def output_warnings(notes: Collection[str]) -> Iterator[str]:
-    """Yield the warnings for the notes of a finished job, at most one of each kind."""
+    """Yield a finished job's warnings about its output, at most one of each kind. `notes` are the
+    markers, such as `FORMULA`, that its tasks have recorded."""
     if name := min(_details(notes, WHOLE_WITH_FIELD), default=""):
         yield (
             f"the column {name!r} holds whole dicts, although some have a field of that name; if "

@@ -67,8 +67,9 @@ def row_builder(job: JobOrClass) -> Callable[[Any, Any], Row]:
 class _Layout:
     """Turns each pair into a row with the job's `output_columns`.
 
-    Where a pair could fill the columns in several ways, it records its choice as a note
-    (`output_notes`), so that all rows of the job end up alike.
+    Where a pair could fill the columns in several ways, it guesses, and records the guess
+    (`output_notes`). If guesses conflict, the reduce tasks run again, so that all rows end up
+    alike.
     """
 
     def __init__(self, job: JobOrClass, columns: tuple[str, ...]) -> None:
@@ -102,10 +103,12 @@ class _Layout:
         return row
 
     def _row_by_names(self, key: Any, fields: Mapping[str, Any]) -> Row:
-        """Build a row in which the value's fields go to the columns with their names.
+        """Build a row in which `fields`, those of a pair's value, go to the columns with their
+        names.
 
-        The key fills the columns before the first field. A field that merely repeats the key does
-        not count as the first.
+        The key fills the columns before the first of these, if there are any: a tuple key item by
+        item if it fits, and otherwise as one cell. A field that only repeats the key, or its item
+        for that column, counts as one of the key's columns.
         """
         columns = self._columns
         parts = key if isinstance(key, tuple) else (key,)
@@ -157,10 +160,11 @@ class _Layout:
         )
 
     def _check_whole(self, key: Any, fields: Mapping[Any, Any], row: Row) -> None:
-        """Check a dict or similar value that is about to be written as one cell in the last column.
+        """Check a dict or similar value whose `fields` do not all match columns, and which is
+        therefore about to be written as one cell in the last column.
 
-        Raises ValueError if it was evidently meant to be spread over the columns, but has unknown
-        fields.
+        Raises ValueError if the fields were evidently meant as columns, so that the unmatched ones
+        are a mistake.
         """
         last = self._columns[-1]
         if self._is_named:

@@ -147,11 +147,11 @@ def write_tables(tables: Iterable[Any], target: BinaryIO, schema: Any, compressi
 
 
 def _with_one_dictionary(group: Any) -> list[Any]:
-    """Give all chunks of each dictionary column in a row group the same dictionary, and return the
-    group in a list.
+    """Return the Arrow tables to write as Parquet row groups for the table `group`.
 
-    If the categories together are too many for the type of the index, return each batch as a row
-    group of its own.
+    Normally that is one table, in which all chunks of a dictionary column share one dictionary. If
+    the dictionaries cannot be merged, as when they have too many values for the type of the index,
+    each batch becomes a table of its own.
     """
     import pyarrow
 

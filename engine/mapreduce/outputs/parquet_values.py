@@ -19,11 +19,12 @@ from engine.kernels.shuffle_values import ParquetMap, ParquetStruct
 from engine.mapreduce.outputs.output_rows import exact_seconds
 
 ON_CUT: ContextVar[Callable[[Any], None] | None] = ContextVar("on_cut", default=None)
-"""Optional callback that is called with the type of each array whose nanoseconds are lost in the
-conversion to Python.
+"""Optional callback that reports nanoseconds which are lost when an Arrow array is converted to
+Python values. It gets the array's type.
 
-While a callback is set and pandas is installed, timestamps and durations keep their nanoseconds, so
-the callback is not called for them.
+Without a callback, nanoseconds are dropped silently. With one, timestamps and durations keep them
+if pandas is installed, since its types can hold them. So the callback is called for times of day,
+and for timestamps and durations only if pandas is missing.
 """
 
 

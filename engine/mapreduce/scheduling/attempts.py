@@ -57,16 +57,16 @@ class WorkerState:
         self.dead = False
         self.unreachable = False
         self.unreachable_since: Nanos | None = None
-        """Time at which the worker's lease expired; None if it has not, or if the worker is
-        unreachable because it disconnected."""
+        """Time at which the worker timed out for lack of progress; None if it has not, or if the
+        worker is unreachable because it disconnected."""
         self.in_flight: list[int] = []
         self.uncommitted: list[int] = []
         self.preferred_split = -1
         """The split that follows the last one that this worker was given. It gets that one next if
         possible, so that it reads sequentially."""
         self.last_chunk = -1
-        """The last chunk of a stream, such as a compressed file, that this worker was asked to
-        decode; see `stream_router`."""
+        """Task number of the last chunk of a stream, such as a compressed file, that this worker
+        was asked to decode. Its decoder stands there, so the following chunks are cheap for it."""
         self.rewind_attempt = 0
         """The latest attempt for which this worker has to decode a stream from its beginning in
         order to reach its chunk."""
@@ -81,8 +81,12 @@ class WorkerState:
         self.commit_requested = False
         """True from the time that the worker is sent `Commit` until it gets a new task."""
         self.has_revoked_splits = False
-        """True if the worker's table may still hold splits that were taken away from it. Before it
-        gets new ones, it must empty the table with a commit, which is then rejected."""
+        """True if the worker's memory may still hold the output of splits that were taken away from
+        it.
+
+        Before it gets new splits, it is asked to write that output to a file, which the scheduler
+        then rejects.
+        """
         self.contested = False
         """True while the worker runs a task that another worker runs too, as the original or as the
         backup copy. It gets no other task meanwhile."""
@@ -106,23 +110,21 @@ class WorkerState:
 
     @property
     def in_user_code(self) -> bool:
-        """Return whether the worker's progress page shows it inside `map` for a record or inside
-        `reduce` for a key."""
+        """Return whether the worker was last seen inside `map` for a record or inside `reduce` for
+        a key."""
         return progress.shows_record(self.position)
 
     @property
     def is_timed(self) -> bool:
-        """Return whether the worker's progress page shows it in a call to which `record_timeout`
-        applies."""
+        """Return whether the worker was last seen in a call to which `record_timeout` applies."""
         return progress.is_timed(self.position)
 
     def on_progress(self, now: Nanos, position: tuple[int, ...]) -> None:
-        """Store new contents of the worker's progress page, and restart its lease and its record
-        timer if they show progress.
+        """Store `position`, the state that the worker shows in shared memory. If it shows progress,
+        restart the timeouts for a hung worker and for a slow record.
 
-        It is not progress if the page shows an idle worker and only its update counter has changed.
-        If such a worker was sent a task, that message must have been lost, and its lease should
-        expire.
+        It is not progress if the worker is idle and only its update counter has changed. If such a
+        worker was sent a task, that message must have been lost, and the worker should time out.
         """
         rest = slice(progress.UPDATES + 1, None)
         if position[progress.PHASE] != progress.IDLE or position[rest] != self.position[rest]:
@@ -158,8 +160,9 @@ class AttemptTable:
         """The running attempts that only decode a chunk of a stream for another worker, and do not
         map it."""
         self.empty_splits: dict[int, list[int]] = {}
-        """For each attempt that has found the end of a stream: the empty splits after that end,
-        which will be accepted together with it."""
+        """For each attempt that has found the end of a compressed file or other stream: the surplus
+        splits that were planned beyond that end. They count as done when the attempt is accepted.
+        """
         self._live: dict[tuple[str, int], list[Attempt]] = {}
         self.free_splits = SplitQueue(len(job_state.run_of))
         for task, run in enumerate(job_state.run_of):
@@ -193,17 +196,23 @@ class AttemptTable:
         return attempt if attempt.kind == kind else None
 
     def find_live(self, worker: WorkerState | None, number: int, kind: str) -> Attempt | None:
-        """Return the attempt with this number if this worker's report of it can be accepted: the
-        worker owns it, and no other copy has won. Otherwise return None."""
+        """Return the attempt with this number if this worker's report of it can be accepted: it has
+        not ended, is of this kind, was sent to this worker, and no other attempt at its task was
+        accepted. Otherwise return None."""
         return None if number in self.superseded else self.find_owned(worker, number, kind)
 
     def live_attempts(self, kind: str, item: int) -> list[Attempt]:
-        """Return the running attempts of a task that can still win, oldest first."""
+        """Return the attempts at the split or partition `item` whose results can still be accepted,
+        oldest first."""
         return list(self._live.get((kind, item), ()))
 
     def current_attempt(self, worker: WorkerState) -> Attempt | None:
-        """Return the attempt that a worker is running: the one on its progress page, or else the
-        first that it has not finished or committed. Return None if it has no attempts."""
+        """Return the attempt that a worker is running: the one that it shows in shared memory, if
+        that is still assigned to it.
+
+        Otherwise return its first unfinished attempt, or else the first whose output it has not
+        written to disk yet. Return None if it has no attempts.
+        """
         number = worker.position[progress.ATTEMPT]
         owned = worker.in_flight + worker.uncommitted
         if number not in owned:
@@ -211,8 +220,8 @@ class AttemptTable:
         return self.current.get(number)
 
     def complete_decoding(self, worker: WorkerState, number: int) -> bool:
-        """End an attempt that has only decoded a chunk for other workers. Return whether that
-        chunk's split is now free to be mapped."""
+        """End an attempt that has only decoded a chunk of a compressed file or other stream, for
+        another worker to map. Return whether the task of mapping that chunk can now be assigned."""
         task, was_live = self.current[number].item, number not in self.superseded
         self.fail(worker, number, "")
         return was_live and task in self.free_splits
@@ -231,8 +240,8 @@ class AttemptTable:
         """Return the attempts whose results are rejected if the result of `attempt` is, including
         `attempt` itself.
 
-        For a map attempt, these are all map attempts of its worker that can still win, since one
-        run file holds them and is rejected as a whole.
+        For a map attempt, these are all map attempts of its worker that could still be accepted,
+        since their output shares one file, which is rejected as a whole.
         """
         if attempt.kind == REDUCE:
             return [attempt]
@@ -245,8 +254,8 @@ class AttemptTable:
         self._release_if_abandoned(attempt)
 
     def fail(self, worker: WorkerState, number: int, outcome: str) -> None:
-        """End an attempt without success. Its task becomes free again, unless another copy of it is
-        still running or has won."""
+        """End an attempt without success. Its task can then be assigned again, unless another
+        attempt at it is still running or was accepted."""
         was_live = number not in self.superseded
         attempt = self._end(worker, number, outcome)
         if was_live:
@@ -257,15 +266,16 @@ class AttemptTable:
             self.release(attempt.kind, attempt.item)
 
     def release(self, kind: str, item: int) -> None:
-        """Make a split or partition available to be assigned again. No attempt that can still win
-        may be running for it."""
+        """Make a split or partition available to be assigned again. It must have no running attempt
+        whose result could still be accepted."""
         if kind == REDUCE:
             heappush(self.free_partitions, item)
         else:
             self.free_splits.add(item)
 
     def revoke(self, worker: WorkerState) -> None:
-        """End all uncommitted attempts of a worker, and free their tasks."""
+        """End all attempts of a worker as lost, including finished map attempts whose output is
+        only in its memory, so that their tasks can be assigned again."""
         worker.owes_teardown = False
         worker.has_revoked_splits = worker.has_revoked_splits or worker.busy
         for number in worker.in_flight + worker.uncommitted:
@@ -283,7 +293,9 @@ class AttemptTable:
         return attempt
 
     def _retire(self, attempt: Attempt, outcome: str) -> None:
-        """Remove an attempt from those that can still win, and count its outcome."""
+        """Stop counting an attempt among those whose results can be accepted, and count its
+        `outcome` unless that is "". Empty splits that would have been accepted together with it can
+        be assigned again."""
         task = attempt.kind, attempt.item
         self._live[task].remove(attempt)
         if not self._live[task]:

@@ -30,17 +30,18 @@ IN_FLIGHT_MAX = 2
 already there when it finishes one. With a higher number, more work would be lost when a worker
 dies, and the last workers would finish later."""
 TAIL_SPLITS = 2
-"""Marks the end of the map phase: with this many free splits per worker or fewer, each worker gets
-only one at a time. So no split waits at a busy worker while another worker is idle."""
+"""Marks the end of the map phase: with this many unassigned splits per worker or fewer, each worker
+gets only one at a time. So no split waits at a busy worker while another worker is idle."""
 WAITS_PER_LEASE = 10
-"""Divisor that limits how long a worker waits for chunks of a stream while it has uncommitted
-splits. With 10, it is asked to commit after a tenth of its lease, so that the lease does not
-expire."""
+"""Divisor that limits how long a worker waits for the next chunk of a stream while it has map
+output only in memory. With 10, it is asked to write that output after a tenth of the timeout for
+hung workers, so that it does not time out."""
 SLACK_GROWTH = 0.05
-"""Rate at which `Dispatcher.slack`, the time for which reports may stay unread, recovers.
+"""Rate at which `Dispatcher.slack`, the time for which the coordinator may leave workers' reports
+unread, grows back after it was cut.
 
-The slack is halved whenever a worker has run out of splits. Each time that all workers have read
-one more split, it grows back by this fraction of its maximum.
+That time is halved whenever a worker has run out of splits. Each time that all workers have read
+one more split, it grows by this fraction of its maximum.
 """
 COPIES_MAX = 3
 """Maximum number of backup copies of one task at a time. A further copy starts only if all earlier
@@ -48,7 +49,7 @@ ones are on stragglers too."""
 
 
 class Dispatcher:
-    """Decides which worker gets which task, and when it must commit."""
+    """Decides which worker gets which task, and when a worker must write its map output to disk."""
 
     def __init__(
         self, config: SchedulerConfig, attempts: AttemptTable, pool: WorkerPool, outbox: Outbox
@@ -72,8 +73,8 @@ class Dispatcher:
         self._slack_share = 1.0
 
     def dispatch(self, now: Nanos, can_reduce: bool) -> None:
-        """Assign free tasks to workers, ask workers without a task to commit their map output, and
-        start backup copies of the tasks of stragglers."""
+        """Assign waiting tasks to workers, ask workers without a task to write their map output to
+        disk, and start backup copies of the tasks of stragglers."""
         self._now = now
         usable = self._pool.usable()
         self.router.begin_step(usable)
@@ -137,11 +138,12 @@ class Dispatcher:
             self._outbox.delete_file(report.path)
 
     def _slack(self, usable: list[WorkerState], split_time: Nanos) -> Nanos:
-        """Return how long the coordinator may leave reports unread without a worker running out of
-        tasks.
+        """Return how long the coordinator may leave workers' reports unread without a worker
+        running out of tasks.
 
-        That is up to half the time of a split, and less with few workers. It is 0 unless every
-        worker has its next split already. It is also 0 for a job with streams, since a worker that
+        That is up to half of `split_time`, the time to map one split, and less with few workers. It
+        is 0 with one or two workers, and unless all workers are running and have their next split
+        already. It is also 0 for a job with compressed files or other streams, since a worker that
         only decodes finishes its tasks much sooner than the others.
         """
         count = len(usable)
@@ -153,10 +155,11 @@ class Dispatcher:
         return int(self._slack_share * split_time * (count - 2) / (2 * count))
 
     def _request_commits(self, waiting: list[WorkerState]) -> None:
-        """Send `Commit` to workers that have uncommitted splits and no task.
+        """Ask the workers that have no task to write the map output in their memory to disk, by
+        sending them `Commit`.
 
-        If a worker is only waiting for the next chunk of a stream, the commit is delayed, so that
-        it does not commit after every chunk.
+        If a worker is only waiting for the next chunk of a stream, the request is delayed, so that
+        it does not write a file after every chunk.
         """
         self._commit_at = None
         for worker in waiting:
@@ -172,8 +175,8 @@ class Dispatcher:
     # --- free tasks ------------------------------------------------------------------------------
 
     def _assign_free_tasks(self, usable: list[WorkerState], can_reduce: bool) -> None:
-        """Assign free tasks to workers, beginning with those that have the fewest unfinished tasks.
-        Among workers with equally many, stragglers come last."""
+        """Assign waiting tasks to workers, beginning with those that have the fewest unfinished
+        tasks. Among workers with equally many, stragglers come last."""
         free_splits, free_partitions = self._attempts.free_splits, self._attempts.free_partitions
         if not free_splits.size and not (free_partitions and can_reduce):
             return
@@ -209,11 +212,12 @@ class Dispatcher:
                     yield attempt
 
     def _worth_copying(self, worker: WorkerState) -> list[Attempt]:
-        """Return the attempts of a straggler that are worth a backup copy: all that can still win,
-        but of each stream only the first chunk.
+        """Return the attempts of a straggler that are worth a backup copy: all whose results can
+        still be accepted, but of each compressed file or other stream only the first chunk.
 
-        A copy has to decode its stream from the beginning. If the copy of the first chunk wins, the
-        later chunks become free, and the winner is already positioned to decode them.
+        A copy has to decode its stream from the beginning. If the copy of the first chunk finishes
+        first, the later chunks are assigned again, and its worker is already positioned to decode
+        them.
         """
         attempts, stream_of = self._attempts, self.router.stream_of
         numbers = worker.in_flight + worker.uncommitted
@@ -224,8 +228,12 @@ class Dispatcher:
         return [one for one in live if one.kind != MAP or one.item not in later]
 
     def _is_overdue(self, worker: WorkerState) -> bool:
-        """Return whether a straggler has been slow for long enough to copy its tasks: half the time
-        that it would take to map its uncommitted splits again."""
+        """Return whether a straggler has been slow for long enough to start backup copies of its
+        tasks.
+
+        A successful copy makes the map output in the straggler's memory worthless. So it must have
+        been slow for half the time that the job would need to map those splits again.
+        """
         patience = len(worker.uncommitted) * self._time_per_split // 2
         return worker.slow_since is not None and self._now >= worker.slow_since + patience
 

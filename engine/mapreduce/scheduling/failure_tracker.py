@@ -80,8 +80,9 @@ class _Kills:
         which shows that the record is not to blame."""
 
     def duration(self) -> Nanos:
-        """Return the time from the first kill to the last. Unusually long gaps, in which the task
-        probably waited in a queue, are shortened."""
+        """Return the time from the first kill to the last. Each gap between two kills counts as at
+        most four times the median gap, since in a longer one the task probably waited in a queue.
+        """
         gaps = sorted(later - earlier for earlier, later in pairwise(self.times))
         return sum(min(gap, 4 * gaps[len(gaps) // 2]) for gap in gaps)
 
@@ -140,11 +141,19 @@ class FailureTracker:
         self._kills: dict[TaskKey, dict[int, _Kills]] = {}
         self._hook_exits: Counter[str] = Counter()
         self.paused_until: Nanos = 0
-        """Time until which no task may start, although workers keep running. The pause tests
-        whether workers are killed even without a suspect record."""
+        """Time until which no task may start, although workers keep running.
+
+        Such a pause follows repeated SIGKILLs at one record. If idle workers are killed too, that
+        record is not the cause.
+        """
 
     def on_exit(self, task: TrackedTask, page: Sequence[int], code: int, now: Nanos) -> str:
-        """Handle the end of a worker's process, whose last progress page is `page`."""
+        """Handle the end of a worker's process during `task`. Return the error message with which
+        the job must fail, or "" to retry the task.
+
+        `page` is the last progress that the worker showed, which names the record that it was
+        processing.
+        """
         how, record = describe_exit(code), page[progress.RECORD] - 1
         if page[progress.PHASE] in progress.HOOK_PHASES:
             return self._on_exit_in_hook(task, page[progress.PHASE], code)
@@ -165,7 +174,8 @@ class FailureTracker:
         return self.on_death(task, how)
 
     def on_timeout(self, task: TrackedTask, page: Sequence[int], seconds: float) -> str:
-        """Handle a call that has exceeded the record timeout; see `progress.is_timed`."""
+        """Handle a call of the job's code that has exceeded the record timeout. Return the error
+        message with which the job must fail, or "" to retry the task."""
         reason, phase = f"took longer than --record-timeout {seconds:g}", page[progress.PHASE]
         if method := progress.TIMED_METHODS.get(phase):
             subject = f"a key, after {task.describe(None)} was read"
@@ -176,7 +186,8 @@ class FailureTracker:
         return f"{method} {reason} for {subject}; correct the method, or raise the timeout"
 
     def on_death(self, task: TrackedTask, how: str) -> str:
-        """Handle the death of a worker if no record is known to have caused it."""
+        """Handle the death of a worker if no record is known to have caused it. Return the error
+        message with which the job must fail, or "" to retry the task."""
         if not self.record_death(task.kind, task.item):
             return ""
         return (
@@ -218,8 +229,8 @@ class FailureTracker:
     def record_idle_kill(self, now: Nanos) -> None:
         """Record that a worker was killed while it processed no record.
 
-        That shows that kills come from elsewhere, so any running pause to test a suspect record is
-        cancelled.
+        If all tasks are paused to see whether the kills stop without a suspect record, this clears
+        that record of suspicion, and ends the pause.
         """
         self.paused_until = 0
         for kills in (kills for of_task in self._kills.values() for kills in of_task.values()):
@@ -256,10 +267,11 @@ class FailureTracker:
         return self._bad_files[kind, item] > BAD_FILES_MAX
 
     def record_crash(self, kind: str, item: int, record: int) -> bool:
-        """Count a crash at this record; return whether there have been enough to blame the record.
+        """Count a worker's crash at this record. Return whether there have been `CRASHES_MAX`, so
+        that the record counts as the cause.
 
-        A record that is being skipped already is never blamed: the progress page must have been out
-        of date.
+        For a record that is being skipped already, return False: the worker cannot have been
+        processing it, so its last known position was out of date.
         """
         if record in self.skipped_records(kind, item):
             return False

@@ -35,8 +35,8 @@ class JobState:
         self.partitions = partitions
         self.runs: dict[int, RunAccepted] = {}
         self.run_of: list[int] = [0] * tasks
-        """For each map task: the number of the accepted run file that holds its output, or 0 if it
-        is not done."""
+        """For each map task: the number of the accepted file that holds its output, or 0 if it is
+        not done."""
         self.tasks_done = 0
         self.empty_tasks = 0
         """Number of finished tasks that had no input, because their splits lay past the end of a
@@ -113,7 +113,7 @@ class JobState:
         self.accepted_paths.discard(run.path)
 
     def counters(self) -> Counters:
-        """Return the sums of the counters of all accepted runs."""
+        """Return the input's totals, such as bytes and records, over all accepted map output."""
         # A journal of an earlier version has fewer counters.
         rows = [Counters(*run.counters) for run in self.runs.values()]
         return Counters(*(sum(column) for column in zip(*rows, strict=True)))
@@ -130,12 +130,14 @@ class JobState:
         return dict(sorted(sums.items()))
 
     def notes_to_keep(self, notes: tuple[InputNote, ...]) -> tuple[InputNote, ...]:
-        """Return the notes of a new run file as they should be journaled. Documents beyond the
-        job's limit of names are only counted."""
+        """Return a worker's findings about input documents, such as unreadable ones, as they should
+        be journaled. Once the job has named `NAMES_MAX` documents for a kind of problem, further
+        ones are only counted."""
         return limit_names(notes, dict(self._named))
 
     def notes(self) -> tuple[InputNote, ...]:
-        """Return the notes of all accepted runs, in the order of their first splits."""
+        """Return the workers' findings about input documents, such as malformed text, from all
+        accepted map output, in the order of the input."""
         runs = sorted(self.runs.values(), key=lambda run: run.tasks)
         return tuple(note for run in runs for note in self._notes.get(run.path, ()))
 

@@ -281,8 +281,9 @@ class Scheduler:
             self._check_skip_limit(0, message.samples)
 
     def _can_accept_run(self, worker: WorkerState, message: messages.Committed) -> bool:
-        """Return whether a run file can be accepted: all its attempts belong to this worker and can
-        still win, and none of its splits is done already."""
+        """Return whether the file of map output in a worker's report can be accepted: all attempts
+        that it covers are still assigned to this worker, and none of their splits is done already.
+        """
         numbers, accepted_paths = message.attempts, self.job_state.accepted_paths
         if not numbers or len(set(numbers)) < len(numbers) or message.path in accepted_paths:
             return False
@@ -328,10 +329,12 @@ class Scheduler:
     def _reject_report(
         self, worker: WorkerState | None, numbers: tuple[int, ...], kind: str, path: str
     ) -> None:
-        """Reject a worker's report of a run file or an output file, and delete that file. The file
-        is kept if it was accepted through an earlier copy of the same report.
+        """Reject a worker's report that the attempts `numbers` have written the file at `path`, and
+        delete that file.
 
-        The attempts in the report count as lost, since the worker's table is empty after a commit.
+        Those of the attempts that are still assigned to the worker end as lost, since it no longer
+        has their output in memory. The file is not deleted here if it was accepted through an
+        earlier copy of the same report.
         """
         for number in numbers:
             if worker is not None and self.attempts.find_owned(worker, number, kind):
@@ -368,7 +371,8 @@ class Scheduler:
             self._drop_run(message.run, message.text)
 
     def _drop_run(self, number: int, text: str) -> None:
-        """Drop a missing or damaged run, so that its splits are read again."""
+        """Give up a file of map output that is missing or damaged, so that its splits are mapped
+        again."""
         run = self.job_state.runs[number]
         self._dropped_runs.append((self._write_journal(messages.RunDropped(number)), run.path))
         self.pool.failures.reset_keys()
@@ -405,8 +409,8 @@ class Scheduler:
         return has_ended and self.outcome is None
 
     def _advance_phase(self) -> None:
-        """Delete the run files that were dropped as missing or damaged. Start publishing once all
-        partitions are reduced, and end the job once the output is published."""
+        """Delete the files of map output that were given up as missing or damaged. Start publishing
+        once all partitions are reduced, and end the job once the output is published."""
         while self._dropped_runs and self._is_synced(self._dropped_runs[0][0]):
             self._outbox.delete_file(self._dropped_runs.pop(0)[1])
         job_state = self.job_state
@@ -443,7 +447,8 @@ class Scheduler:
                 )
 
     def _can_start_reduce(self) -> bool:
-        """Return whether every split is in a run whose journal record is synced."""
+        """Return whether the map output of every split is accepted, and the journal records of that
+        are synced."""
         return self.job_state.map_done and self._is_synced(self._run_ticket)
 
     def _fail(self, text: str, detail: str = "", reason: str = "") -> None:
@@ -471,8 +476,8 @@ class Scheduler:
                 self._outbox.send(worker, messages.Stop("done" if result.ok else "failed"))
 
     def _write_journal(self, record: messages.JournalRecord) -> int:
-        """Apply a record to the job's state and queue it for the journal. Return the ticket with
-        which `_is_synced` can later check that it is on disk."""
+        """Apply a record to the job's state and queue it for the journal. Return the sequence
+        number with which `_is_synced` can later check that it is on disk."""
         self.job_state.apply(record)
         self._outbox.write(record)
         return self._outbox.ticket

@@ -23,7 +23,8 @@ class SchedulerConfig(Record):
     """Number of worker processes that the coordinator keeps running. With 0, there are only workers
     that join by themselves."""
     lease: Nanos = 10 * SECOND
-    """Timeout of a worker that has attempts and whose progress page does not change."""
+    """Time after which a worker that has tasks but shows no progress counts as hung, and loses its
+    tasks."""
     record_timeout: Nanos | None = None
     """Maximum time for one record in `map` or one key in `reduce`; None: no limit."""
     skip_bad: int = 0
@@ -32,7 +33,8 @@ class SchedulerConfig(Record):
     """The range of task numbers [first, end) of each input that must be decoded from its beginning,
     such as a compressed file, in ascending order."""
     probe_interval: Nanos = SECOND // 50
-    """Time between two probes for stragglers; see `engine.mapreduce.scheduling.stragglers`."""
+    """Time between two checks of the workers' process states and CPU times, which find stragglers;
+    see `engine.mapreduce.scheduling.stragglers`."""
     check_inputs: Callable[[Sequence[InputNote]], None] = lambda notes: None
     """Callback that gets the workers' notes about the inputs before the first reduce task. It
     raises JobFailed or UsageError to end the job."""
@@ -91,7 +93,8 @@ class JobProgress(Record):
     workers: int
     """Workers that have joined and are reachable."""
     attempts: int
-    """Attempts in flight or not yet committed."""
+    """Number of attempts that are sent but not finished, or whose map output is not written to disk
+    yet."""
     deaths: int
 
 

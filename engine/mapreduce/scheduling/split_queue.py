@@ -79,10 +79,12 @@ class SplitQueue:
         return max(item, self._lows[at]) if at < len(self._lows) else None
 
     def choose(self, preferred: int, preferred_by_others: Collection[int]) -> int | None:
-        """Return the next split for a worker; None if no split is free.
+        """Return the next split for a worker; None if the queue is empty.
 
-        `preferred` is the split after the worker's last one. `preferred_by_others` has those of the
-        other workers: an interval that begins with one of them is being read from its beginning.
+        `preferred` is the split after the worker's last one, and is chosen if it is in the queue.
+        Otherwise the result is from the longest range of waiting splits. It is that range's first
+        split, or its middle if the first is in `preferred_by_others`, the splits that other workers
+        will read next.
         """
         if not self.size:
             return None

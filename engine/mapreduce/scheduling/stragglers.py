@@ -26,11 +26,11 @@ from engine.mapreduce.scheduling.scheduler_types import SchedulerConfig
 from engine.sansio import Nanos
 
 STOPPED_PROBES, STOPPED_WINDOW = 3, 4
-"""A worker counts as stopped if `STOPPED_PROBES` of its last `STOPPED_WINDOW` probes found it
-stopped."""
+"""A worker counts as stopped, as by SIGSTOP, if `STOPPED_PROBES` of the last `STOPPED_WINDOW`
+checks of its process state found it so."""
 STARVED_WINDOW = 25
-"""Number of probes over which a worker's CPU share is averaged, enough to cover many time slices of
-the operating system."""
+"""Number of samples of a worker's CPU time over which its share of a core is averaged, enough to
+cover many time slices of the operating system."""
 STARVED_FACTOR = 3
 """A worker counts as starved if its share of a core is this many times smaller than that of the
 other workers. Uneven placement of equal processes on cores makes a difference of at most two."""
@@ -123,8 +123,9 @@ class StragglerDetector:
                 worker.slow_since = now
 
     def _needs_detail(self) -> bool:
-        """Return whether to probe at the full rate: if the job has a record timeout, if probing has
-        just begun, or if a worker was recently found stopped."""
+        """Return whether the workers' process states must be checked at the full rate, even if
+        splits take long. That is so if the job has a record timeout, if no worker has been checked
+        yet, or if a worker was recently found stopped."""
         if self._config.record_timeout is not None or not self._histories:
             return True
         return any(any(history.stopped) for history in self._histories.values())

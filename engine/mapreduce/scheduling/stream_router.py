@@ -45,13 +45,18 @@ class StreamRouter:
         self._before = [0, *accumulate(end - first for first, end in self._streams)]
         self._usable: list[WorkerState] = []
         self._readers: int | None = None
-        """Number of streams that workers are decoding. It is only set once the current round of
-        assignments has found that every free split is a chunk which is decoded or about to be;
-        until then it is None."""
+        """Number of compressed files or other streams that workers are decoding, or None if it was
+        not computed yet.
+
+        It is computed once the scheduler, in its current step, has found nothing left to assign but
+        chunks of these streams. A value therefore also means that searching again is useless.
+        """
 
     def begin_step(self, usable: list[WorkerState]) -> None:
-        """Begin a round in which splits are assigned to the `usable` workers. No split may become
-        free until the round ends, since the router caches what it finds out about the free splits.
+        """Begin a round in which splits are assigned to the `usable` workers.
+
+        No split may be added to the queue of unassigned splits until the round ends, since the
+        router caches what it finds out about that queue.
         """
         self._usable, self._readers = usable, None
 
@@ -91,8 +96,12 @@ class StreamRouter:
         return Decode(task.attempt, task)
 
     def _threads_per_reader(self) -> int:
-        """Return how many threads a worker may use to decode a stream: all workers divided by those
-        that decode. It is 1 while the other workers have splits of their own to read."""
+        """Return how many threads a worker may use to decode a compressed file: the number of all
+        workers divided by the number of those that decode, at most `THREADS_MAX`.
+
+        It is 1 as long as other workers can find input to read by themselves, since they then need
+        their cores.
+        """
         if self._first_unread() is not None:
             return 1
         current = self._attempts.current
@@ -124,8 +133,12 @@ class StreamRouter:
         return worker.slow_since is None or all(w.slow_since is not None for w in self._usable)
 
     def _own_chunk(self, worker: WorkerState) -> int | None:
-        """Return the next free chunk of the stream that this worker is decoding, or None if there
-        is none or another worker is closer to it."""
+        """Return the next unassigned chunk of the compressed file or other stream that this worker
+        is decoding.
+
+        Return None if there is none, if that chunk is decoded already, or if another worker's
+        decoder is closer to it.
+        """
         last = worker.last_chunk
         if (stream := self.stream_of(last)) is None:
             return None
@@ -141,8 +154,12 @@ class StreamRouter:
         return None if task > last + 1 and any(closer) else task
 
     def _unread_split(self, worker: WorkerState) -> int | None:
-        """Return a free split that no other worker is about to reach by decoding, if possible the
-        one after this worker's last. Return None if there is none."""
+        """Return an unassigned split for this worker, if possible the one after its last. Return
+        None if there is none.
+
+        A chunk of a compressed file or other stream does not qualify if another worker is decoding
+        that stream and will reach it.
+        """
         if self._readers is not None:
             return None
         if not self._streams and worker.preferred_split in self._free:
@@ -159,12 +176,11 @@ class StreamRouter:
         return (task + end) // 2 if task in others else task
 
     def _file_start_near(self, task: int) -> int:
-        """Return a free split close to `task` that is the beginning of a file, or else `task`
-        itself.
+        """If the split `task` lies inside a range of unassigned splits, return a nearby unassigned
+        split that begins a file. Otherwise, or if there is none, return `task` itself.
 
-        It is used when a worker starts in the middle of a free interval. Starting at a file keeps
-        two workers from sharing a document, which would cost the word count an extra section in its
-        run file.
+        Starting at a file keeps two workers from sharing a document, which would make the word
+        count write that document's words separately.
         """
         if task - 1 not in self._free:
             return task
@@ -175,9 +191,13 @@ class StreamRouter:
         return task
 
     def _first_unread(self) -> tuple[int, int] | None:
-        """Return the first range [first, end) of free splits that no worker is about to reach by
-        decoding, or None. The range is one chunk of a stream, or consecutive splits of ordinary
-        files."""
+        """Return the first range [first, end) of unassigned splits, leaving out the chunks of a
+        stream that are decoded already or that a decoding worker will reach. Return None if there
+        is none.
+
+        The range is one chunk of a stream, such as a compressed file, or consecutive splits of
+        ordinary files.
+        """
         if self._readers is not None:
             return None
         positions = sorted(one.last_chunk for one in self._usable if one.slow_since is None)

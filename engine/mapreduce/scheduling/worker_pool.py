@@ -96,10 +96,10 @@ class WorkerPool:
 
     def on_link_change(self, link: Link, up: bool) -> None:
         """Handle a worker's connection going up or down. If the worker was started separately and
-        has disconnected, revoke its tasks.
+        has disconnected, take its tasks away.
 
         A worker that the coordinator has started keeps its tasks. `on_exit` reports if it dies, and
-        its lease expires if only the connection is lost.
+        if only the connection is lost, the worker times out for lack of progress.
         """
         worker = self.workers.get(link.node)
         if worker is not None and not worker.supervised and worker.link == link:
@@ -228,8 +228,11 @@ class WorkerPool:
     # --- timeouts ---------------------------------------------------------------------------------
 
     def drop_timed_out(self, now: Nanos) -> None:
-        """Drop the workers whose timeout has expired. If no healthy worker is left, give
-        unreachable ones another chance."""
+        """Take the tasks away from workers whose timeout has expired, and kill new processes that
+        have not joined in time.
+
+        If no healthy worker is left, let workers that timed out earlier get tasks again.
+        """
         if self._quiet_until is not None and now < self._quiet_until:
             return
         none_healthy = self._none_healthy()
@@ -261,12 +264,12 @@ class WorkerPool:
         return earliest(*limits)
 
     def needs_probes(self, now: Nanos) -> bool:
-        """Return whether the workers' process states must be probed because a timeout depends on
-        them.
+        """Return whether the scheduler must ask the operating system which workers are stopped or
+        slow, because a timeout depends on that.
 
         One case is a record that has used a quarter of `record_timeout`, since time in which its
-        worker is stopped does not count. The other is an unreachable worker, which is tried again
-        if all others are stragglers.
+        worker is stopped does not count. The other is a worker that has timed out, which gets tasks
+        again if all others are stragglers.
         """
         if self._quiet_until is not None:
             return False
@@ -332,11 +335,11 @@ class WorkerPool:
     # --- causes of deaths ------------------------------------------------------------------------
 
     def _names_attempt(self, worker: WorkerState, attempt: Attempt | None) -> bool:
-        """Return whether the worker's progress page shows it in the job's code at a record of this
-        attempt, so that the record can be blamed for a failure.
+        """Return whether the worker was last seen in the job's code at a record of this attempt, so
+        that the record can be blamed for a failure.
 
-        An attempt that has lost to another copy blames no record, since that copy may have
-        processed it.
+        Return False if another attempt at the same task was accepted, since that one may have
+        processed the record.
         """
         if attempt is None or attempt.number in self._attempts.superseded:
             return False

@@ -158,8 +158,12 @@ class SparkJob(PlanReader):
         return self._run_round(plan, is_first=True)
 
     def _run_round(self, plan: Plan, *, is_first: bool) -> JobResult:
-        """Run all tasks and publish the output. If the tasks of the first round disagree about how
-        pairs fill the columns, run them once more with the right layout."""
+        """Run all tasks, publish the output, and return the result.
+
+        If the tasks have made conflicting guesses about which parts of a pair go into which of the
+        job's `output_columns`, and `is_first` is true, run them all once more with the right answer
+        before publishing.
+        """
         self._sender.check_executors()
         if is_map_only(plan.job):
             kind, tasks = WRITE, _splits_of_files(plan)
@@ -198,8 +202,12 @@ class SparkJob(PlanReader):
         return JobResult(True, "", "", counters, samples, job_counters, warnings, state.notes())
 
     def _align(self, plan: Plan, parts: list[Part], fields: list[tuple[Any, ...]]) -> list[Part]:
-        """Return the output files to publish. A file that lacks the common columns is replaced by a
-        copy that has them, which an executor writes."""
+        """Return the output files to publish, all with the same columns. A file that has other
+        columns is replaced by a converted copy, which an executor writes.
+
+        `fields` has the `TableLayout` of each of `parts`, as a tuple. With `--manifest`, CSV and
+        JSON files without rows are left out.
+        """
         form, layouts = plan.output_format, [TableLayout(*one) for one in fields]
         if columns_agree(layouts):
             columns = form.common_columns(layouts, str)

@@ -67,8 +67,8 @@ class TaskSettings(Record):
     """For each partition, the number by which Spark shuffles its rows. The numbers are chosen so
     that each partition goes to a reduce task of its own."""
     layout: bytes = b""
-    """If the job's tasks run a second time: what the first round has found out about how pairs fill
-    the columns. See `outputs.output_notes`."""
+    """If the job's tasks are repeated because they guessed wrongly which parts of a pair go into
+    which of the `output_columns`: the right answer. See `outputs.output_notes`."""
 
 
 class TaskCall(Record):

@@ -67,10 +67,11 @@ class Session:
     def __init__(self, key: object) -> None:
         self.key = key
         self.cores = 0
-        """Number of cores of all executors. It is 0 until the session's first test task has run."""
+        """Number of cores of all executors. It is 0 until `TaskSender.check_executors` has run its
+        test task in this session."""
         self.resources = Resources({})
-        """Cores and memory according to the session's settings. They are known at the latest once
-        its first test task has run."""
+        """Cores and memory according to the session's settings. They are known at the latest after
+        `TaskSender.check_executors`."""
         self.warnings: set[str] = set()
         """Warnings that were printed, so that further jobs do not repeat them."""
         self.usable = True

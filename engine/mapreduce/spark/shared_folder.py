@@ -45,8 +45,9 @@ class SharedFolder:
         return self.path
 
     def keep(self, local: str) -> str:
-        """Make a file that a task has written in `parts_folder` available to other computers, and
-        return its shared path."""
+        """Make the output file that a task has written at the path `local` available to other
+        computers, and return its shared path. The file must be in the folder that `parts_folder`
+        has named."""
         return local
 
     def fetch(self, path: str, scratch: str) -> str:

@@ -71,8 +71,12 @@ class TaskSupervisor:
         return tuple(fields)
 
     def _attempt(self, call: TaskCall) -> list[Any]:
-        """Run a call once in a task process, and return [fields, error, peak memory]. Returns [] if
-        the process has died or hung, and the call should be retried. Raises AttemptFailed."""
+        """Run `call` once in a child process, and return [fields of its report, error, peak
+        memory].
+
+        Returns [] if the process has died or hung, and the call should be retried. Raises
+        AttemptFailed if no further retry is allowed.
+        """
         process = _process_for(call)
         try:
             # The tracker's control experiment: is a process without a task killed too?

@@ -197,7 +197,8 @@ class _Work:
 
 
 class _ReceivedSegments(ShuffleReader):
-    """Reader of a partition whose segments Spark has delivered, in the order of the input."""
+    """Reader of one partition's map output that Spark has shuffled to this executor, as sorted
+    segments in the order of the input."""
 
     def __init__(self, config: JobConfig, segments: list[SegmentRange]) -> None:
         super().__init__(config)
