@@ -27,14 +27,15 @@ from engine.mapreduce.units import plural
 from engine.runtime.system import usable_cores
 
 HIDDEN_SHARE = 0.05
-"""Relative slowdown beyond the threshold that is tolerated before the report warns that other load
-may hide waits. It leaves room for sampling errors."""
+"""Margin for sampling errors, as a fraction of a command's time. It is added to the regression
+threshold when the benchmark checks whether the load of other programs may hide a slowdown."""
 WARM_UP_FACTOR, WARM_UP_SECONDS = 3, 0.03
 """The report warns that the warm-up did more work than the timed runs if its CPU time exceeds
 `WARM_UP_FACTOR` times their median, plus `WARM_UP_SECONDS`."""
 SAMPLED_MB_MIN = 300
-"""Sampled memory peaks below this many MB are compared as if they had this size: the threshold is
-taken relative to it. Small peaks vary too much with the timing of the samples."""
+"""Lower bound, in MB, for the memory peak of which the regression threshold is a fraction. With a
+smaller peak, an increase counts only if it exceeds that fraction of this value, since small peaks
+vary too much with the timing of the samples."""
 SHORT_SECONDS = 0.01
 LINGERING_SECONDS = 0.1
 VERDICT_METRICS = {
@@ -108,8 +109,8 @@ class CommandBenchmark:
         return Comparison(changes, [])
 
     def _is_decided(self) -> bool:
-        """Return whether the benchmark can stop: for every compared case, more rounds would not
-        change the verdict."""
+        """Return whether the benchmark can stop early: each command is either known to be worse
+        than the first command, or has no metric whose comparison is undecided because of noise."""
         for comparison in self._compare().by_case().values():
             is_noisy = any(one.verdict == "unknown" and not one.doubt for one in comparison.judged)
             if is_noisy and comparison.verdict != "worse":
@@ -231,11 +232,14 @@ def _path(program: CommandProgram) -> Metric:
 
 
 def _may_hide_waits(first: CommandProgram, other: CommandProgram, threshold: float) -> bool:
-    """Return whether load on the machine may hide that `other` is slower than `first`.
+    """Return whether the load of other programs may hide that `other` is slower than `first`.
 
-    Load prolongs computation, which can then overlap waits that would add to the elapsed time on an
-    idle machine. The idle time of `other` has two upper bounds: its fastest run, and its critical
-    path plus the overlapped waits. The result is true only if both bounds exceed the threshold.
+    Load prolongs computation, so that one thread's wait, for example for the disk, may overlap
+    another thread's work. On an idle machine, that wait could add to the elapsed time.
+
+    The time that `other` would take on an idle machine has two upper bounds: its fastest run, and
+    its estimated critical path plus the overlapped waits. The result is true only if both exceed
+    the critical path of `first` by more than the fraction `threshold` plus `HIDDEN_SHARE`.
     """
     factor = 1 + threshold + HIDDEN_SHARE
     old = zip(_concurrencies(first), first.turns, strict=True)

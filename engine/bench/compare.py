@@ -31,8 +31,8 @@ ERROR_RATE = 0.05
 """Accepted probability of each kind of wrong verdict: reporting a loss where there is none, and
 passing a loss that just exceeds the threshold."""
 SEQUENTIAL_ERROR_RATE = 0.01
-"""Probability of passing a loss that just exceeds the threshold, for each test of a comparison that
-is tested repeatedly and may stop early."""
+"""Probability of overlooking a loss that just exceeds the threshold, in a comparison that is tested
+again as rounds are added. It applies to each of these tests."""
 CROSS_CHECK_ERROR_RATE = 0.002
 """Probability that any of the cross-checks, the noisier metrics that need not pass, reports a loss
 where there is none."""
@@ -55,7 +55,8 @@ class MetricPair(Record):
     """Lower bound for the base of the relative threshold: if the old figure is smaller, the
     threshold is a share of this value instead."""
     doubt: str = ""
-    """If not empty, a few words on why the metric must not pass, whatever its samples show."""
+    """If not empty, a few words on why the metric cannot be declared free of a regression, whatever
+    its samples show."""
 
 
 class Change(Record):
@@ -174,7 +175,8 @@ def compare_reports(before: Report, after: Report, threshold: float) -> Comparis
 
 
 def _doubt(verdict: str, before: Report, after: Report) -> str:
-    """Return a warning if a change in the load of other programs may explain the verdict, or ""."""
+    """Return a warning if other programs left so many more cores to one of the two benchmarks that
+    this may explain the verdict "worse" or "ok". Otherwise return ""."""
     a, b = (report.machine.get("free_cores") for report in (before, after))
     if not isinstance(a, float) or not isinstance(b, float):
         return ""
@@ -214,7 +216,7 @@ def compare_pairs(
     """Test each pair of old and new samples, and return a `Change` for each.
 
     Pass `sequential` if the caller repeats the test as rounds are added and stops at the first
-    verdict. Metrics then pass only at a stricter level.
+    verdict. Ruling out a regression then requires a higher confidence level.
     """
     cross_checks = sum(pair.is_cross_check for pair in pairs)
     pass_level = SEQUENTIAL_ERROR_RATE if sequential else ERROR_RATE
@@ -272,11 +274,11 @@ def _change(
 
 
 def _doubt_of_pass(pair: MetricPair, sign: int, threshold: float) -> str:
-    """Return a reason not to pass a metric although its trimmed mean is within the threshold, or
-    "".
+    """Return a reason why a regression cannot be ruled out although the metric's trimmed mean is
+    within the threshold, or "" if there is none.
 
-    The trimmed mean ignores a round in which the server stalled. So the percentile over the
-    requests of all rounds must be within the threshold too.
+    The trimmed mean ignores a round in which the server stalled. So a latency percentile over the
+    requests of all rounds must be within the threshold too. If it is, the result is `pair.doubt`.
     """
     if pair.new.overall is not None:
         # Earlier releases saved only the rounds, whose highest percentile bounds that of all.

@@ -38,8 +38,8 @@ class Footprint:
     def __init__(self, paths: Iterable[str], own_folder: str) -> None:
         self.used: set[str] = set()
         self.exclusive: set[str] = set()
-        """The files in `used` that the run has written or locked, and the ports on which it has
-        listened."""
+        """The resources that no other program may use at the same time: the files that the run has
+        written or locked, and the ports on which it has listened."""
         self.memory = 0
         self._own_folder = os.path.realpath(own_folder)
         self._paths = [os.path.realpath(path) for path in (*paths, ".")]

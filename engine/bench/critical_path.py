@@ -106,8 +106,9 @@ class Concurrency(Record):
     critical path, but might on an idle machine, where the other thread would finish sooner."""
 
     def path(self, cpu: float) -> float:
-        """Return the elapsed seconds that the command would take on an idle machine if it needs
-        `cpu` seconds of CPU time. The most precise value for `cpu` comes from a duet."""
+        """Estimate the elapsed seconds that the command would take on an idle machine if it needs
+        `cpu` seconds of CPU time: its waiting time, plus `cpu` divided by the cores that it can
+        use."""
         return self.waiting + cpu / self.cores
 
 
@@ -160,9 +161,10 @@ def job_path(
 
 
 def _waiting_share(tasks: Sequence[TaskTime], intervals: Sequence[Interval]) -> float:
-    """Return the share of the tasks' blocked time that was real waiting.
+    """Return the share of the tasks' blocked time in which they really waited, as for a timer or
+    the disk.
 
-    A task may be blocked while another thread or a child of its process works for it. That work
+    A task is also blocked while another thread or a child of its process works for it. That work
     already counts as CPU time, so it must not count as waiting too.
     """
     blocked = waiting = 0

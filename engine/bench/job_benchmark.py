@@ -118,9 +118,12 @@ class JobBenchmark:
         return self._compare().verdict != "undecided"
 
     def _needs_turns(self) -> bool:
-        """Return whether the next round must also run each version alone on all cores. It must if
-        there are too few such runs so far, or if they hint at a loss and the comparison has no
-        verdict yet."""
+        """Return whether the next round must run each version alone on all cores, in addition to
+        running both together on one core.
+
+        It must if there are too few runs on all cores so far, or if these hint at a regression and
+        the comparison has no verdict yet.
+        """
         if self.rounds.turns < TURNS_BESIDE_DUETS:
             return True
         has_verdict = self._compare().verdict != "undecided"
@@ -154,8 +157,11 @@ class JobBenchmark:
             )
 
     def _add_diagnosis(self, report: Report) -> Report:
-        """Return the report with the job's time by stage, its bottleneck and its profile. They are
-        left out if Ctrl-C came before the runs that measure them."""
+        """Return the report with the job's time by stage, its bottleneck and its profile.
+
+        These come from extra runs after the timed rounds. They are left out if Ctrl-C has prevented
+        those runs, or if the job ran in one process without workers.
+        """
         details: dict[str, Any] = {"limit": None, "parts": {}, "serial_share": None}
         if self._profile is not None:
             details["profile"] = [function._asdict() for function in self._profile]
@@ -256,8 +262,11 @@ def _case(program: JobProgram, fewest: JobProgram) -> Case:
 
 
 def _pairs(old: JobProgram, new: JobProgram, has_duets: bool) -> list[MetricPair]:
-    """Return the pairs of metrics by which two versions of a job are compared. With `has_duets`,
-    metrics from runs in turns are only cross-checks, which need not pass."""
+    """Return the pairs of metrics by which two versions of a job are compared.
+
+    `has_duets` is true if versions are also measured at the same time on one core. The noisier
+    metrics from separate runs then affect the verdict only if they show a regression.
+    """
     old_cpu, _, old_largest = cost_metrics(old.duets or old.turns)
     new_cpu, _, new_largest = cost_metrics(new.duets or new.turns)
     speed = MetricPair(new.case, _speed(old), _speed(new), is_cross_check=has_duets)

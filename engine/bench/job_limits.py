@@ -44,15 +44,17 @@ class TaskTime(Record):
     start: float
     end: float
     seconds: dict[str, float]
-    """Time by stage, without the overhead of measuring it; empty if the task was not divided."""
+    """Seconds by stage (reading, map, shuffle, reduce), without the overhead of measuring them;
+    empty if the task was only timed as a whole."""
     cpu: float = 0.0
-    """CPU seconds that the process and its reaped children used during the task. For a `table`
-    task, only those of its own thread."""
+    """CPU seconds that the process and its reaped children used during the task. For a task that
+    sorts or writes the table of `engine count`, only those of its own thread."""
     blocked: float = 0.0
     """Seconds in which the thread neither ran nor waited for a core."""
     job: str = ""
     """Label that tells apart tasks of different phases: the steps of a pipeline, their sampling
-    passes, and the phases of writing a table. It is "" for `load`."""
+    passes, and the phases of writing a table. It is "" for the job's start-up code in the main
+    process."""
     queued: float = 0.0
     """Seconds in which the thread waited for a core."""
     contention: float = 0.0
@@ -144,11 +146,11 @@ def divide_time(
 
 
 def _unqueued_share(seconds: float, run: Measurement, tasks: Sequence[TaskTime]) -> float:
-    """Estimate which share of `seconds`, the time in which no task ran, was not spent waiting for a
-    core.
+    """Estimate which share of `seconds`, the time of a run in which no task ran, was not spent
+    waiting for a core.
 
-    It assumes that all CPU work outside tasks had to wait for a core as much as the job's main
-    process did.
+    It assumes that each CPU second outside tasks caused as much waiting for a core as a CPU second
+    of the job's main process did.
     """
     loads = [task for task in tasks if task.method == "load"]
     cpu = max(0.0, run.cpu - sum(task.cpu for task in tasks))

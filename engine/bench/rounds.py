@@ -71,7 +71,7 @@ class Program(ABC):
 
     samples_threads = False
     """Selects the runs in which the states of the program's threads are sampled. If True, those in
-    which it runs alone; if False, the duets, in which it shares a core."""
+    which it runs alone; if False, those in which it shares one core with another version."""
 
     def __init__(self, name: str, label: str, paths: Sequence[str]) -> None:
         """Create a program without runs. `name` names its version, such as "A". `label` is appended
@@ -87,7 +87,8 @@ class Program(ABC):
 
     @abstractmethod
     def prepare(self, folder: Path, in_duet: bool) -> Launch:
-        """Prepare one run in the empty `folder`, and return the command to launch."""
+        """Prepare one run in the empty `folder`, and return the command to launch. `in_duet` is
+        true if it will share one core with another version."""
 
     @abstractmethod
     def read_output(self, name: str, folder: Path, measurement: Measurement) -> RunOutput:
@@ -114,8 +115,8 @@ class RoundRunner:
         self.groups, self.finished = groups, 0
         self.interruption: KeyboardInterrupt | None = None
         self.obstacle = ""
-        """Why the versions cannot run as duets and so run only one after the other, worded to
-        follow "because"; "" if nothing prevents duets."""
+        """Why the versions cannot run at the same time and so run only one after the other, worded
+        to follow "because"; "" if nothing prevents it."""
         self._duet_groups = [group for group in duet_groups if len(group) > 1]
         self._method, self._work, self._progress = method, work, progress
         self._round_seconds = 0.0
@@ -130,7 +131,7 @@ class RoundRunner:
 
     @property
     def turns(self) -> int:
-        """The number of finished rounds in which each program ran alone, and not only in a duet."""
+        """The number of finished rounds in which each program had a run by itself on all cores."""
         return len(self.groups[0][0].turns)
 
     @contextmanager
@@ -145,8 +146,11 @@ class RoundRunner:
             self.interruption = interruption
 
     def warm_up(self) -> None:
-        """Run each program once without counting the run. Turn duets off if these runs show that
-        the programs cannot run at the same time."""
+        """Run each program once without counting the run.
+
+        With the method "auto", also check whether the programs conflict, for example over a file or
+        a port. If they do, later rounds never run them at the same time.
+        """
         for group in self.groups[::-1]:
             is_checked = self._method == "auto" and group in self._duet_groups
             footprints: dict[str, Footprint] = {}
@@ -160,8 +164,9 @@ class RoundRunner:
     def play(self, total: int | None, *, with_turns: bool = True) -> None:
         """Run one more round. Its runs are recorded only after all of them have ended.
 
-        `total` is the planned number of rounds, if known, for the progress line. With `with_turns`
-        false the round has only duets, as long as duets are possible.
+        The programs first run together on one core, if the benchmark uses that method. Then each
+        runs alone on all cores. With `with_turns` false, this second part is skipped if the first
+        is in use. `total` is the planned number of rounds, if known, for the progress line.
         """
         purpose, left, begin = f"round {self.finished + 1}", "", time.monotonic()
         if total is not None:
@@ -207,10 +212,11 @@ class RoundRunner:
         return Run(name, cost, output, memory.samples, threads.intervals(cost))
 
     def _play_duets(self, purpose: str, left: str) -> dict[Program, Run]:
-        """Run each group's programs at the same time on one core, and return the runs by program.
+        """Run the compared versions of each program at the same time on one core, and return the
+        runs by program.
 
-        With the method "auto", a failure or a changed output turns duets off, and the result is
-        empty.
+        With the method "auto", a failure or an output that differs from the warm-up's makes the
+        benchmark give up such simultaneous runs for good. The result is then empty.
         """
         runs: dict[Program, Run] = {}
         for group in self._duet_groups:
@@ -268,8 +274,8 @@ def digest_of(path: Path) -> str:
 
 
 def find_difference(runs: Sequence[Run]) -> str:
-    """Compare each run's output files and counters with those of the first run. Return the first
-    difference, such as "the counters differ between the A and the B", or "" if there is none."""
+    """Compare each run's output files and counters with those of the first run. Return a phrase
+    that describes the first difference and names the two runs, or "" if there is none."""
     first, *others = runs
     expected = first.output
     for run in others:

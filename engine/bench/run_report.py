@@ -24,8 +24,9 @@ CPU_WINDOW_SECONDS = 0.1
 PLOTTED_PROCESSES = 17
 PLOTTED_POINTS = 300
 CPU_SHARE_MIN = 0.1
-"""When CPU times are compared, the threshold is taken relative to at least this share of the
-elapsed time. Otherwise a program that mostly waits would be judged by microseconds."""
+"""Lower bound, as a share of the elapsed time, for the CPU time of which the regression threshold
+is a fraction. Otherwise a program that mostly waits could count as slower because of a few
+microseconds."""
 
 
 def cost_metrics(runs: Sequence[Run]) -> list[Metric]:

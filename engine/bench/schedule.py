@@ -13,8 +13,9 @@ COMPARED_ROUNDS = 10
 """Number of rounds when versions are compared by running them one after the other. Such runs vary
 too much to stop early: testing them repeatedly would often raise a false alarm."""
 LOOKS = (4, 6, 8, 10, 12, 16, 32, 64, 128)
-"""The round counts at which a comparison in duets is tested for a verdict. They are even, so that
-each version has been started first equally often."""
+"""The numbers of rounds after which a comparison is tested for a verdict, if its versions run at
+the same time on one core. They are even, so that each version has been started first equally often.
+"""
 GIVE_UP_ROUNDS, GIVE_UP_SECONDS = 16, 20
 """A comparison without a verdict stops as undecided once it has run at least this many rounds and
 at least this many seconds."""
@@ -28,8 +29,9 @@ def play_rounds(
 ) -> None:
     """Run the warm-up, and then `total` rounds.
 
-    If `total` is None, a comparison in duets runs until `is_decided` returns True or a limit is
-    reached. Other benchmarks then run a default number of rounds.
+    If `total` is None and the compared versions run at the same time on one core, rounds are added
+    until `is_decided` returns True or a limit is reached. Any other benchmark without a `total`
+    runs a default number of rounds.
     """
     rounds.warm_up()
     begin = time.monotonic()

@@ -76,8 +76,8 @@ class Measurement(Record):
     """Bytes that the command wrote to files and pipes; `read` counts its reads likewise. Both are
     None on macOS."""
     inherited: int = 0
-    """Peak RSS of the launcher process. Linux passes it on to the command, so `largest` is never
-    smaller."""
+    """Peak RSS of the launcher, the process that starts the command. Linux passes it on to the
+    command, so the command's own peak RSS, `largest`, is never reported as smaller."""
     lingered: float = 0.0
     """Seconds for which processes that the command had started kept running after its exit."""
 
@@ -193,7 +193,7 @@ def _measure(launches: Sequence[Launch], core: int | None, timeout: float) -> li
 
 
 def _start(launch: Launch, core: int | None, timeout: float) -> subprocess.Popen[bytes]:
-    """Start the launcher process for one command.
+    """Start the launcher, the helper process that runs and measures one command.
 
     The launcher is outside this process's group, so that it survives a kill of the group and can
     still end its command. If it shares a core with other launchers, it gets its own session, since
@@ -214,8 +214,9 @@ def _start(launch: Launch, core: int | None, timeout: float) -> subprocess.Popen
 def _watch_until_done(
     launches: Sequence[Launch], launchers: Sequence[subprocess.Popen[bytes]]
 ) -> list[bytes]:
-    """Call each observer (`Watch`) when it is due, until every launcher has printed its result.
-    Return the launchers' outputs."""
+    """Call the observers of each command, such as its memory sampler, at the intervals that they
+    request, until all commands have ended. Return what each of the `launchers` has printed: the
+    measurement of its command."""
     pipes = [launcher.stdout for launcher in launchers if launcher.stdout]
     processes = [psutil.Process(launcher.pid) for launcher in launchers]
     running = {pipe.fileno(): index for index, pipe in enumerate(pipes)}

@@ -84,8 +84,8 @@ class StoreRounds:
             ordered.reverse()
 
     def search(self, search: RateSearch) -> None:
-        """Find the highest acceptable request rate of each case in turn, by measuring the case at
-        the rates that `search` chooses."""
+        """For each configuration of the benchmark in turn, find the highest request rate that stays
+        within the p99 limit, by measuring it at the rates that `search` chooses."""
         for case in self.cases:
             while (rate := search.next_rate(trials_of(self.results(), case))) is not None:
                 trial = case._replace(rate=rate)

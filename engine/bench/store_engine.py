@@ -119,8 +119,12 @@ class StoreTarget(Target):
     # --- the direct way ---------------------------------------------------------------------------
 
     def _use_leader(self, shard: int, address: str) -> None:
-        """Record `address` as the leader of a shard. If direct connections are wanted and can be
-        opened, send the shard's requests over them from now on."""
+        """Record `address` as the leader of a shard.
+
+        If the load has connections of its own (`Load.connections`), open them to that address, and
+        send the shard's requests over them from now on instead of through the client library. If
+        they cannot be opened, the library stays in use.
+        """
         self._leaders[shard] = address
         if not self._connection_count:
             return
@@ -150,8 +154,11 @@ class StoreTarget(Target):
                 connection.close()
 
     def _fall_back(self, clients: Clients, now: Nanos) -> None:
-        """Forget the leaders, and resend all outstanding requests through the client library. A
-        write keeps its session, so the store applies it only once."""
+        """Close the direct connections to the leaders, and resend their unanswered requests through
+        the client library, which finds the leaders again.
+
+        A write keeps its session, so the store applies it only once.
+        """
         self._disconnect()
         self._leaders.clear()
         for client, route, session in self._frames.take_unanswered():

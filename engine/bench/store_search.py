@@ -23,8 +23,8 @@ from engine.bench.store_workload import (
 from engine.record import Record
 
 PRECISION = 1.1
-"""The search ends once the lowest failing rate is at most this many times the highest passing
-rate."""
+"""The search for the highest acceptable request rate ends once the lowest unacceptable rate is at
+most this many times the highest acceptable one."""
 
 Trials = dict[int, list[Turn]]
 """The measured rounds by request rate. The key 0 is for the load without a rate limit."""
@@ -96,15 +96,17 @@ class RateSearch(Record):
         return SearchResult(passed, failed, limit, stall_ms)
 
     def _bounds(self, trials: Trials) -> tuple[int | None, int | None]:
-        """Return the highest measured request rate that has passed, and the lowest that has failed.
-        Either is None if there is no such rate."""
+        """Return the highest measured request rate that was acceptable, and the lowest that was
+        not. A rate is acceptable if the store reaches it within the p99 limit. Either is None if
+        there is no such rate."""
         rates = trials.keys() - {0}
         passed = {rate for rate in rates if self.passes(rate, trials[rate])}
         return max(passed, default=None), min(rates - passed, default=None)
 
     def _would_fail(self, turns: list[Turn], stall_ms: float) -> bool:
-        """Return whether these passing rounds were merely lucky: a stall of `stall_ms`, seen at
-        another rate, did not occur in them but would have made them fail."""
+        """Return whether the rounds `turns` may have met the p99 limit only by luck: they had no
+        latency as long as `stall_ms`, a stall seen at another request rate, and one such stall
+        would have pushed more than 1 % of their requests over the limit."""
         delayed_share = (stall_ms - self.p99_ms) / 1000 / (self.rounds * self.seconds)
         return delayed_share > 0.01 and stall_ms > max(turn.max_ms for turn in turns)
 

@@ -22,8 +22,8 @@ class Target(Closeable, ABC):
     def __init__(self, name: str) -> None:
         self.name = name
         self.error: EngineError | None = None
-        """The first error of a request since `connected` was entered. Other requests may still be
-        outstanding when it is set."""
+        """The first error of a request in the current measurement, or None. Other requests may
+        still be outstanding when it is set."""
         self.retried = 0
         self.selector = Selector()
 
@@ -36,8 +36,8 @@ class Target(Closeable, ABC):
     def exchange(
         self, clients: Clients, due: list[int], now: Nanos, wake_at: Nanos | None
     ) -> list[int]:
-        """Send the requests of the clients that are due, wait for input until `wake_at` at most,
-        and return the clients whose requests have ended."""
+        """Send one request for each client whose number is in `due`, and wait for answers until
+        `wake_at` at most. Return the numbers of the clients whose requests have ended."""
 
     @abstractmethod
     def remove(self, prefix: str, count: int) -> None:

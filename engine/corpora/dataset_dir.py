@@ -136,8 +136,9 @@ def write_file(path: str, data: bytes) -> None:
 
 
 def invalid_files(folder: str, manifest: dict[str, Any]) -> list[str]:
-    """Return the names of the manifest's files that are missing from `folder` or damaged. Return
-    [""] if the manifest has no valid list of files."""
+    """Return the names of the manifest's files that are missing from `folder` or damaged. If the
+    manifest has no valid list of files, return [""], so that the folder does not count as intact.
+    """
     files = manifest.get("files")
     if not isinstance(files, list) or len(manifest_files(manifest)) != len(files) or not files:
         return [""]

@@ -34,8 +34,11 @@ def registry() -> tuple[str, str]:
 
 
 def _levels() -> Iterator[Settings]:
-    """Yield npm's settings level by level, highest priority first. A level can change where the
-    files of later levels are, by `userconfig`, `globalconfig` or `prefix`."""
+    """Yield npm's settings from each of their sources, highest priority first: the environment, and
+    the files of the project, the user and the installation.
+
+    A source can change where the later files are, by `userconfig`, `globalconfig` or `prefix`.
+    """
     yield (known := _environment())
     yield (project := _read(_project_file()))
     known = project | known

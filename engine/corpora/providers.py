@@ -127,8 +127,11 @@ def _read_archive(mirror: str) -> dict[str, bytes]:
 
 
 def _read_site(base: str, catalogue: Catalogue) -> dict[str, bytes]:
-    """Download a set of texts from the site at `base`, one after another. The set is the first one
-    in the catalogue whose first text the site has; the result is empty if there is none."""
+    """Download a set of books from the site at `base`, and return their contents by file name.
+
+    The catalogue lists several sets. The first one whose first book the site has is downloaded; the
+    result is empty if there is none.
+    """
     for edition in catalogue.exact_editions():
         names = sorted(catalogue.of_set(edition.set))
         try:

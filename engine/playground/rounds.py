@@ -217,8 +217,8 @@ class Rounds:
                 raise RefusedError("The output is already damaged: repair it first.") from None
 
     def repair(self) -> int:
-        """Restore the correct counts in the last output, and forget the differences that were
-        found. Return how many rounds had differed."""
+        """Restore the correct counts in the output of the last word count, and clear the record of
+        wrong outputs. Return how many runs of the word count had been found wrong."""
         with self._lock:
             if not self._differences or self._finished is None:
                 return 0
