@@ -39,13 +39,14 @@ class ClusterNode(Record):
 
     @property
     def name(self) -> str:
-        """Return the node ID, which has 40 characters in Redis."""
+        """Return this replica's node ID for Redis Cluster, in the 40-character form that Redis
+        uses."""
         return f"{self.member:040x}"
 
 
 class NodeGroup(Record):
-    """Nodes that serve the same slots, the master first. `slots` are pairs of the first and the
-    last slot of each range."""
+    """Redis Cluster nodes that serve the same hash slots, the master first. `slots` lists those
+    slots as ranges (first, last)."""
 
     slots: tuple[tuple[int, int], ...]
     nodes: tuple[ClusterNode, ...]
@@ -74,7 +75,8 @@ class ClusterNodes:
         """Client endpoints of the replicas that lead their group, according to their last answer.
         """
         self._asked: set[str] = set()
-        """Endpoints that were connected at the last refresh."""
+        """Client endpoints of the replicas that were connected when this replica last asked the
+        others for their Redis addresses."""
         self._answered = {replica.clients}
         self._silent_intervals: Counter[str] = Counter()
         self.refresh_at: Nanos = 0
@@ -146,12 +148,15 @@ class ClusterNodes:
 
     @property
     def configuration_number(self) -> int:
-        """Return the number of the shard configuration that this replica follows."""
+        """Return the number of the configuration (the assignment of shards to groups) that this
+        replica's group has adopted."""
         assert self._handler.group_state is not None
         return self._handler.group_state.configuration.number
 
     def owner_of(self, shard: int) -> ClusterNode | None:
-        """Return the master of a shard that belongs to another group, if it is known."""
+        """Return the Redis Cluster node that serves a shard of another group: that group's leader
+        if it is known, or else any reachable replica. Return None if the shard belongs to this
+        replica's group, or if no replica of its group can be reached."""
         state = self._handler.group_state
         assert state is not None
         owner = state.configuration.owners[shard]

@@ -68,9 +68,9 @@ other commands. The same limit is in `engine.kernels.resp`."""
 TIMER_INTERVAL: Nanos = SECOND // 4
 """Time between two checks for connections that have to be closed."""
 GIVEN_UP_MS = 1000
-"""Milliseconds after which a client that has closed its end of the socket counts as gone, when the
-reply to its non-blocking pop is ready. Tools such as `nc` close their end right after the last
-command, but still read the replies."""
+"""Milliseconds of silence after which a client that has closed its end of the socket counts as
+gone, so that the elements of its non-blocking pop, such as LPOP, are put back. It is not 0 because
+tools such as `nc` close their end right after the last command, but still read the replies."""
 NO_LEADER = "Redis clients are disconnected, since no leader responds to their commands."
 NOT_SHARDED_YET = "LOADING this store is about to become a part of a sharded store"
 HTTP_REQUEST = re.compile(rb"(GET|PUT|HEAD|DELETE) /|(POST|OPTIONS|CONNECT|PATCH) ")
@@ -137,7 +137,8 @@ class Gateway:
         self._redirects, self._awaits_shards = redirects, awaits_shards
         self._outage_until: Nanos = 0
         self.commands: Int64 = 0
-        """Number of commands that were not on the fast path."""
+        """Number of Redis commands that this gateway has handled in Python, rather than in the
+        compiled code for simple commands such as GET and SET."""
 
     def attach(self, replica: ReplicaProcess) -> None:
         """Connect the gateway to the replica whose store it serves."""
@@ -210,12 +211,13 @@ class Gateway:
 
     @property
     def connection_use(self) -> tuple[int, int]:
-        """Return the number of connections and its limit."""
+        """Return (current number of client connections, maximal number)."""
         return self.listener.connection_count, self.listener.clients_max
 
     def poll(self, frames: int, size: int) -> list[Event]:
         """Process the input from Redis clients and the responses from other replicas. Return the
-        request frames that are meant for this replica's own request handler."""
+        resulting store requests that this replica has to execute itself, as an event for its loop.
+        `frames` and `size` are ignored."""
         now = time.monotonic_ns()
         if self._must_use_shards:
             self._use_shards()
@@ -236,13 +238,15 @@ class Gateway:
         return [RequestBatch(tuple([(LINK, frame) for frame in frames_to_execute]))]
 
     def send(self, link: Link, value: object) -> bool:
-        """Handle a message from this replica's own request handler."""
+        """Receive a message, such as a response, that this replica sends to its own Redis gateway
+        as it would to any client. Always return True."""
         self.store.handle_message(value, time.monotonic_ns())
         self.listener.flush()
         return True
 
     def send_encoded(self, kind: int, messages: list[tuple[Link, bytes]]) -> None:
-        """Handle the responses that the replica's own request handler made in a loop iteration."""
+        """Receive the encoded responses to the store requests that this gateway has passed to its
+        own replica, and send the resulting replies to the Redis clients."""
         now = time.monotonic_ns()
         for _, body in messages:
             sender, frames = msgpack.unpackb(body, use_list=False)
@@ -267,11 +271,13 @@ class Gateway:
         truncated: list[tuple[Client, CommandBatch]],
         reply: bytes,
     ) -> None:
-        """Deliver the store's responses to a batch of fast-path requests. If the batch has failed,
-        `reply` is the error reply.
+        """Continue after the store has answered a batch of key/value requests. `reply` is the error
+        reply if the batch has failed, and otherwise b"".
 
-        The requests that the gateway made for other commands (`calls`) are handled first, because
-        those commands block their connections.
+        * `clients` now have the replies to all their simple commands, such as GET, in their output.
+        * `calls` pairs each request that the gateway made for another command with its response.
+          They are delivered first, because those commands block their connections.
+        * `truncated` pairs clients with commands to resend, because their responses did not fit.
         """
         for caller, response in calls:
             if response is None:
@@ -336,7 +342,7 @@ class Gateway:
             self.store.end_wait(client.pipeline)
 
     def process_input(self, client: Client) -> None:
-        """Execute the commands of a connection until one has to wait."""
+        """Execute the commands that a client has sent, until none is left or one has to wait."""
         stream = client.stream
         if client.postponed_batch is not None and not client.output_full and not stream.closed:
             self.store.add_batch(client.postponed_batch)
@@ -409,9 +415,9 @@ class Gateway:
         self._choose_path(client)
 
     def _choose_path(self, client: Client) -> None:
-        """Turn the compiled fast path off or on for a connection. It is off during MULTI, while
-        other commands are pending, in a database other than 0, and while the client is subscribed.
-        """
+        """Decide whether compiled code may handle a connection's simple commands, such as GET and
+        SET, without Python. It may not during MULTI, while other commands are pending, in a
+        database other than 0, or while the client is subscribed."""
         is_special = client.queue is not None or client.pipeline is not None or client.database
         client.stream.no_fast_path = bool(is_special or client.subscription_count)
 

@@ -8,7 +8,7 @@ committed a pop is then still there for its confirmation, in whichever order the
 arrive.
 
 A voter also keeps running while a shard moves into or out of its group, since no group accepts
-confirmations for a frozen shard.
+confirmations for a shard during its handover.
 """
 
 from __future__ import annotations
@@ -27,9 +27,10 @@ COMMANDS_TIME: Nanos = 3 * SECOND // 2
 """Time for which a stopping gateway waits for running commands. After it, connections are closed
 even if their commands are unanswered."""
 NEW_POPS_TIME: Nanos = 2 * SECOND
-"""Time during which a stopping voter also waits for the confirmation of pops that newly arrive in
-its log. Later pops must come from gateways that are not stopping. It counts from the stop signal,
-or from the end of the last shard move."""
+"""Time during which a voter that is shutting down also waits for pops, such as LPOP, that newly
+arrive in its log to be confirmed as delivered. It counts from the stop signal, or from the end of
+the last shard move. Pops that arrive later must come from gateways that keep running, so the voter
+does not wait for them."""
 STOP_TIME: Nanos = 5 * SECOND
 """Time limit for the whole orderly stop. It is well below the 10 s after which supervisors and
 containers kill a process."""
@@ -71,9 +72,10 @@ class OrderlyStop:
         return self._gateway.store.clock() - self._began_at
 
     def _close_after_replies(self) -> None:
-        """Mark connections to be closed after their pending replies, if they are blocked or have no
-        unread commands. The others are left open for now: they are in the middle of a pipeline, and
-        their client library would discard the replies so far."""
+        """Mark the connections that are blocked or have no unread commands, so that they are closed
+        once their pending replies are sent. The others are left open for now: their clients are
+        still sending pipelined commands, and would discard the replies so far if the connection
+        closed."""
         gateway = self._gateway
         for client in list(gateway.listener.clients.values()):
             if not client.close_after_reply and (client.is_waiting or not client.stream.unread):
@@ -93,8 +95,8 @@ class OrderlyStop:
         return self._replica.raft.membership.has_quorum(self._is_connected)
 
     def _is_needed(self) -> bool:
-        """Return whether this replica must keep running because its group may need it to commit the
-        confirmation of a pop."""
+        """Return whether this stopping replica must keep running, because its group may need it for
+        a majority to log that popped elements have reached their clients."""
         raft = self._replica.raft
         if not (raft.membership.is_voter and self._has_majority()):
             return False

@@ -38,8 +38,8 @@ REPLY_BYTES_MAX = 64 << 20
 MGET or to KEYS."""
 REPLY_TOO_LONG = "ERR the reply would be longer than 64 MiB"
 TASK_BYTES_MAX = 9 << 20
-"""Limit on the bytes that one command, transaction or script writes and replies with, taken
-together, since both must fit into one frame."""
+"""Limit on the total bytes that one command, transaction or script writes and replies with, since
+its changes and its reply must fit into one message between replicas."""
 TASK_REPLY_TOO_LONG = (
     "ERR the reply and the writes would be longer than 9 MiB: work in parts; nothing was executed"
 )

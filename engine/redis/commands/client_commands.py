@@ -64,7 +64,8 @@ def run_client_command(gateway: CommandGateway, client: Client, args: Args) -> R
 
 
 def help_reply(name: str, subcommands: dict[str, str]) -> list[SimpleString]:
-    """Return the reply to HELP of a command, from the description of each subcommand."""
+    """Return the reply to the subcommand HELP of the command `name`, such as CLIENT HELP. It lists
+    `subcommands` with their descriptions."""
     lines = [f"{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
     for usage, description in subcommands.items():
         lines += [usage, f"    {description}"]

@@ -59,9 +59,9 @@ def run_info(gateway: CommandGateway, client: Client, args: Args) -> None:
 def _is_ready_check(client: Client, args: Args) -> bool:
     """Return whether this INFO is the ready check that ioredis sends on a new connection.
 
-    The reply to it omits the role on a follower. Every replica accepts writes and so reports the
-    role `master`, but ioredis would reconnect forever if Sentinel has listed that node as a
-    replica. It accepts a reply without a role.
+    A follower leaves the field `role` out of its reply to that check. Every replica accepts writes
+    and so reports the role `master`, but ioredis would reconnect forever if Sentinel has listed
+    that node as a replica. It accepts a reply without a role.
     """
     is_ioredis = client.library_info[b"lib-name"].partition(b"(")[0] == b"ioredis"
     return is_ioredis and len(args) == 1 and not client.has_sent_info

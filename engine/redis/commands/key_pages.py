@@ -15,7 +15,8 @@ from engine.redis.replies import CommandError, EncodedReply, Reply, store_error
 from engine.redis.store.store_part import StorePart
 
 Ranges = Sequence[tuple[bytes, bytes]]
-"""Ranges of keys in order, as `engine.redis.databases.key_ranges` returns them."""
+"""Ranges of store keys in ascending order, each as (start, exclusive end). An end of b"" means no
+limit."""
 
 
 class KeyPosition(Record):

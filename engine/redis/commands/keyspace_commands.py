@@ -76,8 +76,8 @@ def flush(gateway: CommandGateway, client: Client, args: Args) -> None:
 
 
 def random_key(gateway: CommandGateway, client: Client, _: Args) -> None:
-    """Run RANDOMKEY: pick a random shard that has keys, and reply with a random key from its first
-    page."""
+    """Run RANDOMKEY: pick a random shard that has keys, and reply with a random one of its lowest
+    keys. Only one page of keys is read, so the choice is not uniform."""
     parts = list(gateway.store.scanned_parts())
     random.shuffle(parts)
     ranges, start = key_ranges(client.database), len(key_prefix(client.database))

@@ -120,8 +120,8 @@ def exec_(gateway: CommandGateway, client: Client, args: Args) -> None:
 
 
 def _is_executed(gateway: CommandGateway, command: Command) -> bool:
-    """Return whether a command queued by MULTI runs in the executor at the leader, rather than only
-    in this gateway. SELECT runs in both, except in cluster mode."""
+    """Return whether a command queued by MULTI has to be sent to the shard's leader at EXEC, rather
+    than run by this gateway alone. SELECT is sent too, except in cluster mode."""
     if command.name == "select":
         return gateway.store.nodes is None
     return command.run is not None or command.name in EVAL_COMMANDS or command.name in _COUNTING

@@ -1,4 +1,4 @@
-"""Collection of the store's responses to the requests that one Redis command has made."""
+"""Collects the store's responses to the requests that one Redis command has made."""
 
 from __future__ import annotations
 

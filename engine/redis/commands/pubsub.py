@@ -192,9 +192,10 @@ class PubSub:
         return self._gateway.add_job(client, job)
 
     def complete_reply(self, args: Args, reply: bytes, resp3: bool) -> bytes:
-        """Return the leader's reply to PUBLISH or PUBSUB, corrected for this gateway's own
-        subscribers. A newly elected leader, or one of an earlier release, may not know about those
-        subscribers."""
+        """Return the reply for a client's PUBLISH or PUBSUB, given the leader's `reply`. The count
+        of PUBLISH is raised to at least this gateway's own subscribers, which a new leader may not
+        know yet. The gateway answers PUBSUB HELP itself, and any other PUBSUB if the leader's
+        release is too old for it."""
         if args[0].lower() == b"publish":
             own = sum([len(clients) for _, clients in self._receivers(args[1])])
             return b":%d\r\n" % own if reply.startswith(b":") and own > int(reply[1:]) else reply
@@ -231,7 +232,8 @@ class PubSub:
                     self._send(client, encoded)
 
     def publish_here(self, channel: bytes, text_for: Callable[[Client], bytes]) -> None:
-        """Send a message only to the subscribers of this gateway."""
+        """Publish on `channel` to this gateway's own subscribers only, without going through the
+        store. `text_for` returns the message for each client."""
         for head, clients in self._receivers(channel):
             for client in list(clients):
                 self._send(client, encode_reply((*head, channel, text_for(client)), False))

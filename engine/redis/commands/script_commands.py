@@ -81,9 +81,9 @@ class ScriptCommands:
         self._gateway, self.cache = gateway, ScriptCache()
 
     def resolve(self, command: Command, args: Args) -> tuple[Args, bytes | None]:
-        """Prepare EVAL, EVALSHA or a variant for the leader. Return its arguments, with the
-        script's digest in place of the script, and the script's text. The text is None for a
-        well-known script that has a Python version. Raises CommandError."""
+        """Prepare EVAL, EVALSHA or a variant for sending to the leader. Return a pair: the
+        command's arguments, in which the script is replaced by its digest, and the script's text.
+        The text is None for a well-known script that has a Python version. Raises CommandError."""
         by_digest = command.name.startswith("evalsha")
         digest = args[1].decode("latin-1").lower() if by_digest else script_digest(args[1])
         words = [args[0], digest.encode("latin-1"), *args[2:]]

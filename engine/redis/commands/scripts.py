@@ -102,11 +102,9 @@ _pexpire = keys.make_expire("pexpire", "PX")
 
 
 def _expire(space: Keyspace, key: bytes, time: bytes, deletes: bool) -> int:
-    """Set the time to live of a lock that is held, and return 1.
-
-    A time of 0 or less deletes the lock if `deletes`, as redis-py did before 8.2; otherwise the
-    lock's time does not change.
-    """
+    """Set the time to live of the lock `key` to `time` milliseconds, and return 1. If `time` is 0
+    or less, delete the lock if `deletes` is set (as redis-py did before 8.2), and otherwise leave
+    it unchanged."""
     if deletes or _number(time) > 0:
         _pexpire(space, (b"pexpire", key, time))
     return 1
@@ -136,9 +134,10 @@ def increment_existing(space: Keyspace, key: bytes, argv: Argv) -> int | None:
 
 
 def _counter_script(run: Callable[[Keyspace, bytes, Argv], Reply], line: int) -> Script:
-    """Return a counter script of django-redis, which closes the connection instead of replying with
-    a store error. The library treats every error reply as an overflow and repeats the increment
-    with GET and SET, which would lose the increments of other clients."""
+    """Return the `Script` for one of django-redis' increment scripts, implemented by `run`. If the
+    store fails, the client's connection is closed instead of getting an error reply. The library
+    treats every error reply as an overflow and repeats the increment with GET and SET, which would
+    lose the increments of other clients."""
     return Script(run, 1, line, disconnects=True)
 
 

@@ -54,7 +54,7 @@ class Command(Record):
 def key_command(
     name: str, arity: int, flags: str, run: CommandFunction, last_key: int = 1, key_step: int = 1
 ) -> Command:
-    """Return a command whose first argument is a key."""
+    """Return the command table entry for a Redis command whose first argument is a key."""
     return Command(name, arity, flags, 1, last_key, key_step, run)
 
 
@@ -76,11 +76,12 @@ def wrong_argument_count(name: str) -> CommandError:
 
 
 class WouldBlockError(Exception):
-    """Raised by a blocking command that has found nothing to return, and has changed nothing.
+    """Raised by a blocking command, such as BLPOP, that has found nothing to return and has changed
+    nothing.
 
     If the command may wait, it runs again when one of `keys` is written and holds a value of type
-    `kind`. It then uses `args` as its words, if they are given. If it may not wait, `reply` is its
-    reply.
+    `kind`. If `args` is given, it replaces the command's name and arguments for that run. If the
+    command may not wait, as inside MULTI, the client gets `reply`.
 
     `condition` saves needless retries: if one waiting command finds nothing, the others with the
     same keys and the same non-empty `condition` are not tried.

@@ -100,7 +100,8 @@ def replace_container(
     expiry: Expiry | None = None,
 ) -> None:
     """Replace a key of any type by a hash, list or other container of type `kind`. `items` are its
-    rows and their values. If there are none, the key is only deleted."""
+    contents, as the (sort key, value) rows in which the store keeps them. If there are none, the
+    key is only deleted."""
     space.delete(key)
     if items[0]:
         container = space.create(key, kind)
@@ -113,8 +114,9 @@ def replace_container(
 
 
 def future_expiry(space: Keyspace, key: bytes) -> Expiry | None:
-    """Return a key's expiry, for copying it to a new value. An expiry that has already passed is
-    moved to 1 ms from now, because the key still exists until a log entry expires it."""
+    """Return the expiry to give to a copy of `key`; None if the key does not expire. A key can
+    outlive its expiry time until a log entry removes it. In that case, return 1 ms from now, so
+    that the copy is not deleted at once."""
     expiry = space.expiry(key)
     if expiry is not None and expiry.at <= space.now:
         return Expiry(space.now + 1, expiry.is_absolute)

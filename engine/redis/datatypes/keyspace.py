@@ -1,8 +1,9 @@
-"""Keys as Redis commands see them: the state of a shard, with the uncommitted changes of a batch on
-top.
+"""Keys as Redis commands see them: the state of a shard, plus the uncommitted changes of a *batch*,
+the commands that the leader runs together for one log entry.
 
-A hash, list, set, sorted set or stream is a *container* of ordered *rows*. The *effects* of a batch
-are its changes, as they are written to the log.
+A hash, list, set, sorted set or stream is a *container* of ordered *rows*, which are (sort key,
+value) pairs that hold its members. The *effects* of a batch are its changes, as they are written to
+the log.
 
 Changed keys are kept in a dictionary. Changed rows are written directly into the state's own table,
 because that table finds ranks and ranges in C. `suspend` takes them out again, and the caller must
@@ -68,13 +69,13 @@ READ_BYTES_MAX = 64 << 20
 """Limits for one transaction, which bound its time and memory: bytes written, rows read and bytes
 read. The limit on rows is higher than the number that fits into any reply."""
 PASSED_PER_READ = 16
-"""Number of rows or keys that a search may skip over for the cost of reading one row, when it is
-counted toward the transaction's read limit."""
+"""Number of members or keys that a search may examine and skip before they count as one item toward
+the limit on what a Redis transaction may read."""
 REPLY_ITEM_BYTES = 6
 """Minimal number of bytes that RESP adds to each string in a reply."""
 RANGE_ROWS_MIN = 32
-"""Minimal number of consecutive rows whose removal is logged as one range, instead of row by
-row."""
+"""Minimal number of consecutive members of a list or other collection whose removal is logged as
+one range, instead of one by one."""
 _PAGE_KEYS = 4096
 _ANY_LENGTH = 1 << 62
 WRITE_OVERHEAD, ROW_OVERHEAD = 48, 10
@@ -91,8 +92,11 @@ class AbortError(Exception):
 
 
 class OtherShardError(Exception):
-    """Raised when a transaction that declared no keys accesses `key`. The transaction must be run
-    again in the shard of that key."""
+    """Raised when a script or transaction that has declared no keys, such as `EVAL script 0`,
+    accesses `key`. It must be run again in the shard of that key.
+
+    It is also raised by an attempt to undo a pop whose key belongs to another shard.
+    """
 
     def __init__(self, key: bytes) -> None:
         self.key = key
@@ -111,12 +115,10 @@ KEEP_EXPIRY = Expiry(-1, False)
 
 
 class _Entry(Record):
-    """State of one key as a batch of Redis commands sees it.
-
-    For a string, `value` is its new value, or None if the stored value is unchanged. For a hash,
-    list or other container, `value` is its ID or its packed rows. `expiry` is `KEEP_EXPIRY` while
-    the key keeps the lease with which it is stored.
-    """
+    """State of one key as a batch of Redis commands sees it. For a string, `value` is the new
+    value, or None if the stored value is unchanged. For a hash, list or other collection, `value`
+    is the ID under which its members are stored, or all its members packed together if it is small.
+    `expiry` is `KEEP_EXPIRY` if the stored expiry is unchanged."""
 
     kind: int
     value: bytes | None
@@ -127,13 +129,15 @@ _DELETED = _Entry(_ABSENT, None, None)
 
 
 class _Removal:
-    """Removal of a range of rows, which can be undone."""
+    """Removal of consecutive members (`rows`) from a Redis list or other collection. It keeps the
+    removed members, so that it can be undone."""
 
     def __init__(self, rows: RowRange) -> None:
         self.rows, self.has_run, self._removed = rows, False, OrderedHashTable()
 
     def run(self, table: OrderedHashTable) -> int:
-        """Take the rows out of the table, and return their number."""
+        """Remove this object's range of rows from `table`, keep them for `undo`, and return their
+        number."""
         self.has_run = True
         for keys in self.rows.pages(table):
             _move_rows(keys, table, self._removed)
@@ -145,9 +149,9 @@ class _Removal:
 
 
 class Container:
-    """A Redis hash, list, set, sorted set or stream, as an ordered map from rows to values (see
-    `engine.kv.containers`). `len` returns the number of rows. The rank of a row is its position in
-    the order."""
+    """A Redis hash, list, set, sorted set or stream, stored as an ordered map. The map's keys are
+    byte strings called *rows*, such as the fields of a hash (see `engine.kv.containers`). `len`
+    returns the number of rows. The rank of a row is its position in the order."""
 
     __slots__ = ("_id", "_name", "_space", "_table", "kind")
 
@@ -166,19 +170,20 @@ class Container:
         return self._current().count(self._id, end_of_rows(self._id))
 
     def get(self, row: bytes) -> bytes | None:
-        """Return the value of a row, or None if it does not exist."""
+        """Return the value under `row`, such as a field of a hash, or None if there is none."""
         value = self._current().get(self._id + row)
         if value is not None:
             self._space.count_read(1, len(value))
         return value
 
     def set(self, row: bytes, value: bytes) -> bool:
-        """Write a row, and return whether it is new."""
+        """Store `value` under `row`, such as a field of a hash. Return whether the row is new."""
         return self._space.change_row(self._name, self._current(), self._id + row, value) is None
 
     def remove(self, row: bytes) -> bytes | None:
-        """Remove a row, and return its value, or None if it does not exist. The key is deleted
-        with its last row, when the command ends."""
+        """Remove `row`, such as a field of a hash, and return its value, or None if it does not
+        exist. If that leaves the container empty, its Redis key is deleted when the command ends.
+        """
         key, table = self._id + row, self._current()
         return self._space.change_row(self._name, table, key, None) if key in table else None
 
@@ -191,8 +196,8 @@ class Container:
 
     def remove_as_range(self, first: int, last: int, value: bytes | None = None) -> bool:
         """Try to remove the rows at positions `first` up to, but excluding, `last` as one range.
-        With `value`, remove only the rows that have this value. The rows of a range do not count
-        toward the transaction's limits.
+        With `value`, remove only the rows that have this value. Rows that are removed this way do
+        not count toward the transaction's limits.
 
         Return False if the caller has to remove them one by one instead, because they are few, or
         because the container or the store's format level does not support ranges.
@@ -285,10 +290,11 @@ class Container:
 
 
 class Keyspace:
-    """Keys of one shard as a batch of Redis transactions sees and changes them.
+    """View of one shard's keys for a batch of Redis commands, which includes the batch's own
+    uncommitted changes.
 
-    `now` is the Unix time in milliseconds, and `time` is the shard's replicated time. New
-    containers get IDs from `next_id` on.
+    `now` is the Unix time in milliseconds, and `time` is the clock that the shard's replicas share
+    through the log. New hashes, lists and other containers get IDs from `next_id` on.
 
     Methods that expect a certain type of key raise `WRONG_TYPE` for another. All methods raise
     AbortError when the transaction exceeds a limit.
@@ -311,12 +317,13 @@ class Keyspace:
         """
         self._checks_expiry: bool = self._may_meet_expiry()
         self.postponed: dict[bytes, _Removal] = {}
-        """Removals of row ranges that have not been carried out in the table yet, by container ID.
-        A removal is postponed only if it is the batch's first change to the container, and does not
-        empty it."""
+        """Removals of consecutive members, as by LTRIM, that are recorded for the log but have not
+        been carried out in memory yet, by the ID of their list or other container. A removal is
+        postponed only if it is the batch's first change to the container, and does not empty it."""
         self.removed_rows: Int64 = 0
-        """Number of rows that range removals have actually taken out of the table. `suspend` and
-        `resume` have to move each of them, so this measures their cost."""
+        """Number of members that this batch has removed from the shard's table as whole ranges, as
+        LTRIM does. It measures the cost of `suspend` and `resume`, which put each of them back and
+        remove it again."""
         self._has_removals = False
         self.reply_room: Int64 = READ_BYTES_MAX
         """Maximal size of the running command's reply. It is `TASK_BYTES_MAX` if the reply goes to
@@ -337,12 +344,13 @@ class Keyspace:
         """Undo log of the batch's row changes: (table, row key, old value). For the removal of a
         range, a `_Removal` takes the place of the old value."""
         self._redo: list[tuple[bytes, Any]] | None = None
-        """Row changes that `_undo_in_order` has undone, the latest first. `resume` applies them
-        again."""
+        """Changes to members of hashes, lists and other containers that `suspend` has undone one by
+        one, the latest first. `resume` applies them again."""
         self._draft_table = OrderedHashTable()
         self._drafts: dict[bytes, int] = {}
-        """Containers that this batch has created or unpacked, by ID, each with its packed size
-        before the batch (0 if it is new)."""
+        """Hashes, lists and other containers that this batch has created, or has expanded from the
+        compact form in which small ones are stored. It maps the ID of each to the size of that
+        compact form before the batch, 0 if it is new."""
         self._suspended: dict[bytes, bytes | None] | None = None
         self._shrunk: set[bytes] = set()
         self._row_bytes, self._checked_revision = self._table.total_bytes, state.revision
@@ -559,13 +567,15 @@ class Keyspace:
         self._count_written(len(value) - freed)
 
     def table_of(self, container: bytes) -> OrderedHashTable:
-        """Return the table that holds the rows of the container with this ID: the batch's own table
-        if the batch has created or unpacked the container, and otherwise the shard's."""
+        """Return the table that holds the members of the hash, list or other container with this
+        ID. That is the batch's private table if the batch has created the container or expanded it
+        from its compact form, and otherwise the shard's table."""
         return self._draft_table if container in self._drafts else self._table
 
     def _new_draft(self, size: int) -> bytes:
-        """Allocate an unused ID for a container that this batch creates or unpacks, and return it.
-        `size` is its packed size before the batch."""
+        """Allocate and return an ID for a hash, list or other container that this batch creates, or
+        expands from the compact form in which small ones are stored. `size` is the size of that
+        compact form, 0 for a new container."""
         while True:
             container = self.next_id.to_bytes(ID_BYTES)
             self.next_id += 1
@@ -582,9 +592,12 @@ class Keyspace:
         return container
 
     def _stored_form(self, draft: bytes) -> tuple[bytes, Sequence[bytes], Sequence[bytes]]:
-        """Return how a container that this batch has created or unpacked is stored: the key's
-        value, and the separate rows with their values. A small container is packed into the key's
-        value, and has no separate rows. For a large one, the value is its ID."""
+        """Return how to store a hash, list or other container that this batch holds in its private
+        table under the ID `draft`: (value of its key, rows, values of the rows).
+
+        A small container is packed into the key's value, and has no separate rows. For a large one,
+        the key's value is its ID.
+        """
         table = self._draft_table
         keys, values, _ = table.scan(draft, table.count(draft, end_of_rows(draft)), 1 << 62)
         rows = [key[ID_BYTES:] for key in keys]
@@ -594,7 +607,9 @@ class Keyspace:
     def change_row(
         self, name: bytes, table: OrderedHashTable, key: bytes, value: bytes | None
     ) -> bytes | None:
-        """Write or remove a row of the container at `name`, and return its old value."""
+        """Set the row `key` in `table` to `value`, or remove it if `value` is None, and return its
+        old value. The row is a member of the hash, list or other container at the Redis key `name`.
+        The change is recorded, so that it can be undone."""
         if value is None:
             self._shrunk.add(name)
         else:
@@ -627,7 +642,8 @@ class Keyspace:
         self._has_removals = True
 
     def complete_removal(self, container: bytes) -> None:
-        """Carry out the postponed removal of a container's rows, if there is one."""
+        """Remove from memory the members of the container with this ID whose removal `remove_range`
+        has so far only recorded, if there are any."""
         if container in self.postponed:
             self.removed_rows += self.postponed.pop(container).run(self._table)
 
@@ -672,8 +688,8 @@ class Keyspace:
         return len(self._key_undo), len(self._row_undo), len(self.messages), self.size
 
     def roll_back(self, savepoint: tuple[int, ...]) -> None:
-        """Undo the changes since a savepoint. The keys that were read stay in `guards`, since the
-        reply may still depend on them."""
+        """Undo the changes since a savepoint. The keys that were read meanwhile are still checked
+        for conflicts with other writers, since the reply may depend on them."""
         keys, rows, messages, self.size = savepoint
         self._size_before = min(self._size_before, self.size)
         while len(self._key_undo) > keys:
@@ -705,19 +721,20 @@ class Keyspace:
         return self.kind(name)
 
     def revision_of(self, key: bytes) -> int | None:
-        """Return the revision of a key: 0 if it is missing, None if the batch has written it."""
+        """Return the store revision at which a key was last changed: 0 if the key is missing, and
+        None if the current batch of commands has written it."""
         name = self.prefix + key
         self._entry(name)
         return None if name in self.written else self.guards[name]
 
     def growth(self) -> tuple[int, int]:
-        """Return the number of bytes and the number of leases that the batch's changes add to the
-        store.
+        """Return (bytes, leases) that this batch's changes add to the store, for the check of its
+        limits. Each key with an expiry needs a lease.
 
-        From format level 4 on, the leases of expiring keys have no limit of their own, so their
-        memory is counted in the bytes and the number returned is 0. Adding an expiry to an existing
-        key is not counted while the store is below its limit of leases, since EXPIRE is a way to
-        empty a full store.
+        From format level 4 on, leases are not limited by number. Their memory is then added to the
+        bytes, and `leases` is 0. One kind of lease is left out of the bytes: that of an existing
+        key which only gets an expiry, as long as the store has fewer than `limits.leases`. So
+        EXPIRE still works in a full store.
         """
         state, size, leases, expires = self.state, self._row_growth, 0, 0
         if self._suspended is None:
@@ -741,9 +758,9 @@ class Keyspace:
         return size, leases
 
     def suspend(self) -> dict[bytes, bytes | None]:
-        """Undo the batch's row changes in the shard's table, so that other code can use the
-        committed state. Return the changed rows with their new values, None for a removed row.
-        `resume` applies the changes again."""
+        """Undo this batch's uncommitted changes to the members (rows) of hashes, lists and other
+        containers, so that other code can use the committed state. Return the changed rows with
+        their new values, None for a removed row. `resume` applies the changes again."""
         if self._suspended is None:
             table, self._suspended = self._table, {}
             self._row_growth = table.total_bytes - self._row_bytes
@@ -799,8 +816,9 @@ class Keyspace:
                 step.run(self._table)
 
     def writes(self) -> Sequence[tuple[Any, ...]]:
-        """Take the batch's changes out of the shard's state (`suspend`), and return them as writes
-        for the log, in the format of `engine.kv.state.effects`."""
+        """Return this batch's changes as writes for the log, in the format of
+        `engine.kv.state.effects`. The changes are first undone in memory with `suspend`, since they
+        take effect only when the log entry is applied."""
         changes: dict[bytes, tuple[list[bytes], list[bytes | None]]] = {}
         for key, value in self.suspend().items():
             rows, values = changes.setdefault(key[:ID_BYTES], ([], []))

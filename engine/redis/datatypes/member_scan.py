@@ -27,8 +27,9 @@ WHOLE_MAX = 128
 """A hash, set or sorted set with at most this many members is returned in a single reply, as in
 Redis."""
 PAGE_ROWS_MIN = (1, 512, 8192, 65536)
-"""Minimal number of members per page after 0, 1, 2 and 3 restarts of a scan. The last value is also
-the maximal page size."""
+"""Minimal number of members per reply of HSCAN, SSCAN or ZSCAN, after the scan has had to start
+over 0, 1, 2 and 3 times because its position was lost. The last value is also the maximal number.
+"""
 PAGE_BYTES_MAX = 8 << 20
 DRIFT_MAX = 1024
 """How far the member at which a scan continues may have shifted and still be found: this many
@@ -66,7 +67,8 @@ def parse_scan_options(options: Args) -> tuple[bytes, int]:
 def scan_members(
     container: Container | None, cursor: int, options: Args
 ) -> tuple[bytes, list[tuple[bytes, bytes]]]:
-    """Return the next cursor, and a page of the matching rows with their values."""
+    """Run one step of HSCAN or SSCAN. Return the next cursor (b"0" at the end), and the (member,
+    value) pairs of one page that match the option MATCH."""
     if container is None:
         return b"0", []
     pattern, count = parse_scan_options(options)

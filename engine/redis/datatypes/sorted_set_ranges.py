@@ -30,8 +30,8 @@ _NO_LIMIT = -1
 def _select(
     space: Keyspace, words: Args, by: bytes | None, reverse: bool | None, stores: bool
 ) -> tuple[list[Any], bool]:
-    """Run the query of ZRANGE or a variant, and return the members and whether WITHSCORES was
-    given. `words` are the command's arguments from the key on.
+    """Run the query of ZRANGE or a variant, and return a pair: the members, and whether WITHSCORES
+    was given. `words` are the command's arguments from the key on.
 
     The members are plain names by default, (name, score) pairs with WITHSCORES, and (name, packed
     score) pairs if `stores` is set. If `by` or `reverse` is None, it is taken from the command's

@@ -28,12 +28,12 @@ from engine.redis.replies import CommandError
 
 SCORE_BYTES = 8
 MEMBER_START = len(BY_SCORE) + SCORE_BYTES
-"""Byte offset of the member's name in a row of the half that is ordered by score, after the tag and
-the packed score."""
+"""Byte offset of the member's name in a sorted set's key for ordering by score, which consists of a
+tag byte, the packed score and the name."""
 _AFTER_MEMBERS = BY_SCORE
 
 Scored: TypeAlias = tuple[bytes, bytes]
-"""A member and its packed score."""
+"""Member of a sorted set and its score, which is encoded as bytes that sort like the numbers."""
 FindRanks: TypeAlias = Callable[[Container], tuple[int, int]]
 """Function that locates a range in a sorted set. It returns the half-open range of row positions
 (first, last), with first <= last."""
@@ -44,8 +44,9 @@ def member_count(zset: Container) -> int:
 
 
 def read_names(zset: Container, first: int, last: int, is_reply: bool = False) -> list[bytes]:
-    """Return the names of the members in rows `first` up to, but excluding, `last`. The rows may
-    lie in the half that is ordered by member, or in the half ordered by score."""
+    """Return the names of a sorted set's members in rows `first` up to, but excluding, `last`. A
+    sorted set stores each member in two rows: the first half of its rows is ordered by name, and
+    the second by score. The range may lie in either half."""
     return zset.rows(first, last, is_reply, MEMBER_START if first >= member_count(zset) else 1)
 
 

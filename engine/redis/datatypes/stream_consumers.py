@@ -39,8 +39,8 @@ backlog would exceed the limits of a transaction, and every call would fail."""
 WOKEN_COUNT = 1000
 """Maximal number of entries returned by an XREADGROUP without COUNT that had to block first."""
 _ROWS_BYTES = 150
-"""Size of the two rows that record one pending entry, not counting the names of the group and the
-consumer."""
+"""Bytes that the store needs to record a stream entry as delivered but not acknowledged, not
+counting the names of the consumer group and the consumer."""
 _NEW_ENTRIES = row_of(ID_MAX)
 """Internal value of the special ID `>`, which asks for new entries. As in Redis, it equals the
 greatest possible ID."""
@@ -209,8 +209,9 @@ class _Claim(Record):
 
 
 def _claim(group: Group, claim: _Claim, row: bytes, old: Pending | None) -> bytes | None:
-    """Make a pending entry belong to the claiming consumer. Return the entry's fields, or None with
-    JUSTID."""
+    """Assign the stream entry with the ID `row` to the consumer in `claim`, as XCLAIM does. `old`
+    is the entry's previous delivery record, if any. Return the entry's fields, or None with JUSTID.
+    """
     if (deliveries := claim.deliveries) < 0:
         deliveries = 1 if old is None else old.deliveries
         if not claim.just_id:

@@ -53,7 +53,8 @@ class Group:
         self.stream, self.name, self.last, self.read_count = stream, name, last, read_count
 
     def save(self) -> None:
-        """Store the group's `last` and `read_count` in the stream."""
+        """Write this consumer group's position to the stream: the last delivered ID, and the number
+        of entries read."""
         self.stream.set(group_row(self.name), GROUP_VALUE.pack(self.last, self.read_count))
 
     def destroy(self) -> None:
@@ -182,8 +183,9 @@ class ReadCounter:
         return UNKNOWN_READ_COUNT
 
     def _can_count_on(self, group: Group) -> bool:
-        """Return whether a group's `read_count` can simply be incremented: it is known, and no
-        entry from the group's last delivered one on has been removed."""
+        """Return whether a consumer group's number of entries read (`read_count`) stays correct if
+        it is incremented for each delivery. That is so if the number is known, and no entry has
+        been removed from the group's last delivered ID on."""
         is_complete = group.last >= self._first and not self._has_gap_from(group.last)
         return is_complete and group.read_count != UNKNOWN_READ_COUNT
 

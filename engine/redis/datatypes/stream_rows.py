@@ -70,8 +70,8 @@ def format_entry(row: bytes, fields: bytes) -> Reply:
 
 
 def read_head(stream: Container | None) -> tuple[bytes, int, bytes]:
-    """Return the last ID, the number of entries that were ever added, and the greatest ID that XDEL
-    has removed."""
+    """Return the metadata of a stream: its last ID, the number of entries that were ever added, and
+    the greatest ID that XDEL has removed."""
     head = None if stream is None else stream.get(_HEAD)
     return STREAM_HEAD.unpack(head or bytes(STREAM_HEAD.size))
 

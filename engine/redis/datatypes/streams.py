@@ -52,9 +52,9 @@ class _Trimming(Record):
 
 
 def _parse_options(args: Args, *, adds: bool) -> tuple[_Trimming | None, bool, int]:
-    """Parse the options of XADD (`adds`) or XTRIM. Return the trimming options, whether a missing
-    stream may be created, and the index of the first argument after the options. Raises
-    CommandError."""
+    """Parse the options of XADD if `adds` is true, and otherwise those of XTRIM. Return the
+    trimming options (None if there are none), whether a missing stream may be created, and the
+    index of the first argument after the options. Raises CommandError."""
     strategy, threshold, limit, is_approximate, creates, index = None, 0, None, False, True, 2
     while index < len(args):
         option, following = args[index].upper(), len(args) - 1 - index

@@ -164,7 +164,8 @@ def setrange(space: Keyspace, args: Args) -> Reply:
 
 
 def add(space: Keyspace, key: bytes, by: int) -> int:
-    """Add to the integer in a key, and return the sum. Raises CommandError."""
+    """Add `by` to the integer that `key` holds, as INCRBY does, and return the sum. Raises
+    CommandError."""
     old = space.value(key)
     total = add_integers(0 if old is None else parse_integer(old), by)
     space.put(key, b"%d" % total)

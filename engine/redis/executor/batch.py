@@ -33,8 +33,8 @@ class Batch:
     """Batch of Redis requests to one shard. It runs requests from `queue` until the queue is empty,
     the batch is full, or `clock` reaches `deadline`.
 
-    `time` is the shard's replicated time. `waiters` holds the shard's blocked commands; it is None
-    for a batch of reads.
+    `time` is the reading of the clock that the shard's replicas share through the log. `waiters`
+    holds the shard's blocked commands; it is None for a batch of reads.
     """
 
     def __init__(
@@ -52,8 +52,9 @@ class Batch:
         """Requests that this batch has run. If it has writes, they are answered only once its
         changes have been applied."""
         self.settled: list[Request] = []
-        """Requests that were answered without running, because the session table shows them to be
-        repeated or stale, or cannot accept their session."""
+        """Requests that were answered without running, because the store's duplicate detection
+        shows them to be repeated or outdated, or because their client session has expired or finds
+        no room in the session table."""
         self.rewritten: list[Request] = []
         """Blocking requests whose arguments changed when they began to wait, such as an XREAD whose
         `$` was replaced by an ID. Their gateways must be sent the new arguments."""
@@ -79,11 +80,13 @@ class Batch:
         self._steps.close()
 
     def effects(self, growth_counts: bool) -> commands.Command:
-        """Return the store command that applies a completed batch: its changes, the revisions that
-        they depend on, and the answers.
+        """Return the store command that applies this completed batch of Redis commands. It holds
+        their changes, their replies, and the revisions of the keys that they used, which must still
+        be the same when it is applied.
 
-        With `growth_counts`, the command states how many bytes it adds, for the quota check. Popped
-        elements that are put back are not counted, so they are restored even in a full store.
+        With `growth_counts`, the command states how many bytes it adds, for the quota check.
+        Elements that are put back after an undelivered pop are not counted, so they are restored
+        even in a full store.
         """
         space = self.space
         guards = list(space.guards), list(space.guards.values())
@@ -114,8 +117,9 @@ class Batch:
                 self._wait(waiters, self.taken.pop(), blocked)
 
     def _is_settled(self, request: Request) -> bool:
-        """Check a write against the session table. If it must not run, for example because it is a
-        repetition, set its answer and return True."""
+        """Return whether a write request must not run, because it is a repetition or outdated, or
+        because its client session has expired or finds no room in the session table. In that case,
+        also set its answer."""
         state = self.space.state
         found = state.sessions.peek(request.session, request.sequence, self._time)
         latest = self._latest.get(request.session)
@@ -163,9 +167,13 @@ class Batch:
         request.has_pops, self._latest[request.session] = bool(pops), request
 
     def _put_back(self, waiters: Waiters, request: Request) -> None:
-        """Restore the elements that the session's previous request has popped from lists or sorted
-        sets, but that the gateway could not write to their clients. The field `PASSED_ON` in
-        `request` says which replies the gateway did write."""
+        """Undo the pops, such as LPOP, whose replies never reached their Redis clients, and wake
+        the `waiters` that are blocked on the restored keys.
+
+        The pops are those of the request that preceded `request` in the same gateway session. The
+        field `PASSED_ON` of `request` says which of their replies the gateway did write to a
+        client.
+        """
         space, session, passed_on = self.space, request.session, request.scripts[PASSED_ON]
         sessions, latest = space.state.sessions, self._latest.get(session)
         if latest is not None:

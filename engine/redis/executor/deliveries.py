@@ -1,8 +1,10 @@
 """Tracking of popped elements until a gateway confirms that it has written them to their clients.
 Elements that are not confirmed are put back, so that they are not lost.
 
-The leader's answer to a frame lists the frame's pops (see `requests`), and the session table stores
-that answer. So the list survives elections, snapshots and shard moves without any extra data.
+A gateway sends commands to the leader in request messages (frames, see `requests`). The leader's
+answer to a frame lists its pops, such as LPOP, and the replicated table for detecting duplicate
+requests stores that answer. So the list survives elections, snapshots and shard moves without any
+extra data.
 
 The session's next frame replaces the stored answer, and says which replies the gateway has written
 to their clients. The elements of all other replies are put back. If no such frame comes, the leader
@@ -47,8 +49,9 @@ request, database, commands)."""
 
 _NOTHING = frozenset({*NULLS, b"*0\r\n"})
 _WITH_POPS = re.compile(rb"\x93\x00[\x91-\x9f\xdc\xdd]")
-"""Pattern for the first bytes of a packed answer that lists pops: [OK, [result, …], pops]. Other
-answers in the session table have a revision number after OK."""
+"""Pattern that matches the first bytes of a stored answer, in msgpack, if it lists pop commands
+whose delivery has to be confirmed: [OK, [result, …], pops]. The answers to other requests have a
+revision number after OK."""
 _log = ThrottledLog(log_warning)
 
 
@@ -77,8 +80,10 @@ def _has_elements(reply: bytes) -> bool:
 
 
 def put_back(space: Keyspace, answer: bytes, passed_on: bytes) -> None:
-    """Put back the popped elements in a stored `answer` that did not reach their clients, the last
-    one first. `passed_on` has one byte per pop; a pop is undone if its byte is 0 or missing."""
+    """Undo the pop commands, such as LPOP, whose replies did not reach their clients, the last one
+    first. `answer` is the leader's stored answer that lists the pops. `passed_on` has one byte per
+    pop; a pop is undone if its byte is 0 or missing. If the elements cannot be restored, log that
+    they are lost."""
     if not _WITH_POPS.match(answer):
         return
     _, results, pops = msgpack.unpackb(answer)
@@ -148,8 +153,9 @@ def _strings_of(reply: bytes) -> Iterator[bytes]:
 
 
 def answers_with_pops(machine: KvStateMachine) -> list[tuple[bytes, int]]:
-    """Return (session, sequence number) for each stored answer whose popped elements are not
-    confirmed yet, the oldest first."""
+    """Find the gateway sessions whose last answer contains popped elements, as from LPOP, that the
+    gateway has not yet confirmed as delivered. Return (session, sequence number of that answer) for
+    each, the oldest first."""
     rows = machine.sessions.rows
     found = [session for session, row in rows.items() if _WITH_POPS.match(row, ROW_HEAD_BYTES)]
     found.sort(key=lambda session: ROW_HEAD.unpack_from(rows[session])[1])
@@ -157,8 +163,8 @@ def answers_with_pops(machine: KvStateMachine) -> list[tuple[bytes, int]]:
 
 
 class Unconfirmed:
-    """Sessions of one shard whose last answer may contain popped elements that the gateway has not
-    confirmed yet, the oldest first."""
+    """Tracker of the gateway sessions in one shard that may still have to confirm that popped
+    elements, as from LPOP, have reached their clients. The oldest session comes first."""
 
     def __init__(self, machine: KvStateMachine) -> None:
         self.machine = machine

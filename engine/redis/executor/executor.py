@@ -61,8 +61,8 @@ REPORT_TIME: Nanos = SECOND
 PUBSUB, whose counts would be too low."""
 _UNKNOWN_ROOM = Shortage(1, "")
 _PLACEHOLDER = Link(EXECUTOR, -1), b""
-"""Dummy write that is queued in the request handler so that it builds a log entry.
-`Executor.prepare` replaces it by the changes of the Redis commands."""
+"""Dummy write that makes the replica build a log entry although only Redis commands are waiting.
+`Executor.prepare` then replaces it by the changes of those commands."""
 _OWN = Link(EXECUTOR, -2)
 """Sender of the requests that the leader creates itself, to put back popped elements that a gateway
 never confirmed. No answer is sent for them."""
@@ -99,8 +99,8 @@ class Executor:
     # --- requests ---------------------------------------------------------------------------------
 
     def add(self, link: Link, frame: bytes) -> None:
-        """Accept a request frame of mode `EXECUTE` from a gateway, and queue, answer or reject
-        it."""
+        """Accept a message with Redis commands (`frame`) from the gateway at `link`, and queue,
+        answer or reject it. A malformed one is only counted."""
         handler, replica = self._handler, self._handler.replica
         request = unpack_request(link, frame, replica.environment.now())
         if request is None:
@@ -256,8 +256,9 @@ class Executor:
             self._schedule(queue, now)
 
     def _schedule(self, queue: ShardQueue, now: Nanos) -> None:
-        """Arrange for a shard's remaining work to continue: set the next wakeup, release writes
-        that were held back, and request a log entry if the queue has writes."""
+        """Arrange for the remaining work in a shard's `queue` to continue. Set the event loop's
+        next wakeup, release the writes of non-Redis clients if they need no longer wait for a
+        batch, and request a log entry if Redis writes are queued."""
         if queue.running is not None or queue.reads:
             waits = bool(queue.entry_ticket) if queue.running is None else not self.lua.can_continue
             self.wake_at = min(self.wake_at, now + POLL_INTERVAL if waits else 0)
@@ -325,9 +326,9 @@ class Executor:
                     read.renewed_at, self._slow_reads[read.link, read.number] = now, read
 
     def _wait_for_expiry(self, queue: ShardQueue, batch: Batch) -> None:
-        """Handle a batch of reads that has used a key which is due to expire. Request a log entry,
-        which expires the key, and queue the reads to run again after it. Reads that have already
-        waited for such an entry keep their answers."""
+        """Handle a batch of reads that has used a key whose expiry time has passed, but that no log
+        entry has removed yet. Request a log entry, which removes the key, and queue the reads to
+        run again after it. Reads that have already waited for such an entry keep their answers."""
         since = queue.entry_requested_at
         repeated = [read for read in batch.taken if read.renewed_at > since]
         if repeated:
@@ -337,8 +338,9 @@ class Executor:
             queue.entry_requested_at = self._handler.replica.environment.now()
 
     def prepare(self, batch: Frames) -> Frames:
-        """Run the queued Redis writes, and return the frames for the next log entry: first the
-        changes of those writes, then the other writes in `batch`."""
+        """Run the queued Redis writes, and return the requests to put into the next log entry:
+        first the resulting changes, then the writes of other clients in `batch`. Writes to a shard
+        whose Redis commands are running again after a conflict are kept for a later entry."""
         others = [request for request in batch if request is not _PLACEHOLDER]
         self._placeholders, effects = 0, []
         now = self._handler.replica.environment.now()

@@ -103,8 +103,9 @@ class Request:
         """Type of value, such as a list or a stream, for which this blocking request is waiting;
         None if it is not waiting."""
         self.condition = b""
-        """Identifies what a blocked request waits for. If one request finds nothing, the others
-        with the same condition need not be tried. Empty if unknown."""
+        """Arguments, besides the keys, that determine what a blocked command waits for. If one
+        command finds nothing, the others with the same keys and condition need not be tried. Empty
+        if unknown."""
         self.names: Words = ()
         """Keys on which this request is or was blocked, including their database prefix."""
         self.words: Words | None = None
@@ -113,8 +114,8 @@ class Request:
 
     @property
     def origin(self) -> tuple[Link, bytes]:
-        """Return what the request handler needs to address a reply: the sender's connection, and a
-        stub frame that holds only the request's number."""
+        """Return what the replica needs to address a reply to this request: the sender's
+        connection, and an otherwise empty request message that holds the request's number."""
         return self.link, b"\x91\xcf" + self.number.to_bytes(8)
 
     def answer_frame(self, answer: bytes) -> bytes:

@@ -29,10 +29,12 @@ class ShardQueue:
         self.shard, self.link = shard, link
         self.writes: deque[Request] = deque()
         self.reads: deque[Request] = deque()
-        """Reads that a read-index round has confirmed."""
+        """Reads that may run now, because the leader has confirmed its leadership (Raft's
+        ReadIndex) since they arrived."""
         self.entry_ticket = 0
-        """While the reads wait for a log entry that expires a key: the ticket that
-        `Deadlines.request_entry` has returned for that entry. Otherwise 0."""
+        """Number that identifies the log entry for which the queued reads are waiting, because it
+        removes an expired key that they use; 0 if they are not waiting. It comes from
+        `Deadlines.request_entry`."""
         self.entry_requested_at: Nanos = -1
         """Time at which a log entry was last requested to expire a key. A read that arrived before
         then does not wait for another one."""
@@ -43,15 +45,15 @@ class ShardQueue:
         that entry to be applied."""
         self.is_proposed = False
         self.is_contested = False
-        """True if the last batch has to run again, because another write changed a key that it had
-        read."""
+        """True if the last batch of Redis commands has to run again, because another write changed
+        a key that it had read."""
         self.shortages: dict[str, Shortage] = {}
         """Bytes ("space") or leases ("leases") that the store can still take, recorded after it has
         refused a batch for needing more. When the batch runs again, only the commands that exceed
         these amounts fail."""
         self.held: list[tuple[Link, bytes]] = []
-        """Writes of native clients to this shard that are held back, so that a batch that had a
-        conflict can finish without another."""
+        """Writes of non-Redis clients to this shard that are held back, so that a batch of Redis
+        commands that is running again after a conflict cannot conflict a second time."""
         self._known: dict[tuple[bytes, int], Request] = {}
         """Write requests that have not been answered yet, by session and sequence number."""
         self._tickets = 0
@@ -111,9 +113,9 @@ class ShardQueue:
             self._known.pop((request.session, request.sequence), None)
 
     def repeat(self, batch: Batch) -> None:
-        """Put the requests of a batch that was not applied back at the front of the queue. After a
-        batch of writes, the blocked commands are queued again too, since they may have seen its
-        changes."""
+        """Undo a batch of Redis commands that was not applied, and put its requests back at the
+        front of the queue. After a batch of writes, waiting commands such as BLPOP are queued again
+        too, since they may have seen its changes."""
         batch.cancel()
         if batch.queue is self.reads:
             self.reads.extendleft(reversed(batch.taken))

@@ -66,8 +66,8 @@ class Subscribers:
         return known.sequence == report.sequence
 
     def renew(self, link: Link, sequence: int, now: Nanos) -> bool:
-        """Record that a gateway is still alive, and return whether its reports up to number
-        `sequence` have been received."""
+        """Keep the subscriber counts of the gateway at `link` from expiring, and return whether all
+        its reports of those counts up to number `sequence` have been received."""
         known = self._gateways.get(link) or _Reported(now)
         known.renewed_at = now
         return known.sequence >= sequence

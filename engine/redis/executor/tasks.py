@@ -72,8 +72,9 @@ class TaskRunner:
         """Run one command, transaction or script, and return its result. Yields while it waits for
         the Lua process.
 
-        `kind` is the kind of the request frame, and `awaited` are the keys on which the command was
-        blocked, if any. Raises WouldBlockError if `kind` is `WAITS` and the command finds nothing.
+        `kind` is the type of the gateway's request, such as `READS`, `WRITES`, or `WAITS` for a
+        command that may block, and `awaited` are the keys on which the command was blocked, if any.
+        Raises WouldBlockError if `kind` is `WAITS` and the command finds nothing.
         """
         space, self.space.awaited = self.space, awaited
         savepoint, size = space.savepoint(), space.size
@@ -135,8 +136,9 @@ class TaskRunner:
     def _run_other(
         self, command: Command, args: Args, scripts: Scripts, resp3: bool
     ) -> Generator[None, None, Reply]:
-        """Run a command that has no `run` function in the command table: WATCH, a script, or a
-        command such as PUBLISH or SELECT."""
+        """Run a command that is not a plain function of its keys, and return its reply: WATCH, a
+        script, or a command such as PUBLISH or SELECT. Yields while it waits for the Lua process.
+        """
         space = self.space
         if command.name == "watch":
             return [space.revision_of(key) for key in args[1:]]

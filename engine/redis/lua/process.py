@@ -142,8 +142,8 @@ class LuaProcess:
 
     @property
     def can_continue(self) -> bool:
-        """Return whether resuming the generator `run` would make progress, instead of only waiting
-        for the Lua process."""
+        """Return whether a script that has yielded to the event loop can make progress now, instead
+        of only waiting further for the Lua process."""
         if not self.is_busy or self._child is None or not self._child.has_turn:
             return True
         return self._child.pipe.is_ready() or monotonic_ns() >= self._started_at + TIMEOUT
@@ -231,7 +231,8 @@ class LuaProcess:
 
     def _receive(self, child: _Child, patience_ms: int) -> Any:
         """Return the next message from the Lua process, waiting up to `patience_ms` for it. Return
-        None if none has arrived, or if `wait_until` has passed. Raises OSError."""
+        None if none has arrived, or if it is time to return to the event loop (`wait_until`).
+        Raises OSError if the process has failed, or if the script has exceeded its time limit."""
         now: Nanos = monotonic_ns()
         if now >= self._started_at + TIMEOUT:
             self._error = TIMED_OUT
@@ -242,7 +243,8 @@ class LuaProcess:
         return msgpack.unpackb(packed)
 
     def _await(self, child: _Child) -> Generator[None, None, Any]:
-        """Yield until the next message has arrived, and return it. Raises OSError."""
+        """Wait for the next message from the Lua process `child` and return it, yielding to the
+        event loop meanwhile. Raises OSError."""
         while True:
             yield
             if message := self._receive(child, 0):

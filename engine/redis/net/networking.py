@@ -45,8 +45,8 @@ BULK_MAX = 16 << 20
 """Maximum bytes of an argument. The store has lower limits of its own."""
 SEND_BYTES = 1 << 18
 LAST_INPUT_BYTES = 48
-"""Number of bytes of a client's latest input that are kept for CLIENT LIST: enough for the names of
-a command and its subcommand."""
+"""Number of bytes from the start of a client's latest input that are kept for CLIENT LIST: enough
+for the names of a command and its subcommand."""
 KEEPALIVE_IDLE = 15
 KEEPALIVE = keepalive_options(KEEPALIVE_IDLE, interval=5, count=3)
 """Socket options for TCP keepalive. They detect a dead client host after 30 seconds, so that its
@@ -85,8 +85,9 @@ class Client:
         self.auth_failures = 0
         """Number of wrong passwords."""
         self.busy = False
-        """True while a command that is not on the compiled fast path is being executed. Further
-        commands of the connection wait for it."""
+        """True while the gateway executes a command of this connection in Python, rather than in
+        the compiled code for simple commands such as GET. Further commands of the connection wait
+        for it."""
         self.pipeline: Pipeline | None = None
         """Commands of this connection that are sent to the leaders together, while they are being
         collected or await their replies; otherwise None."""
@@ -106,8 +107,8 @@ class Client:
         """True if the connection is no longer read from, and is to be closed once all replies are
         sent."""
         self.postponed_batch: CommandBatch | None = None
-        """Fast-path commands, such as GET, whose responses did not fit into one frame. They are
-        sent to the store again once the client has read more of its replies."""
+        """Simple commands, such as GET, whose responses did not fit into the store's response
+        message. They are sent to the store again once the client has read more of its replies."""
         self.discard_input = False
         """True if commands that were received but not yet executed are to be dropped, because the
         connection is closing."""
@@ -186,11 +187,9 @@ class RespListener:
         clients_max: int = 0,
         listens: bool = True,
     ) -> None:
-        """Listen at `address`; without `listens`, only bind it until `listen` is called.
-
-        With `reuse_port`, another process has reserved the port (see `tcp_ports`). Raises
-        EngineError if the address cannot be used.
-        """
+        """Listen at `address`. If `listens` is false, only bind the address; `listen` then starts
+        to accept connections. Pass `reuse_port` if another process has reserved the port (see
+        `tcp_ports`). Raises EngineError if the address cannot be used."""
         self._on_connect, self._on_input, self._on_disconnect = on_connect, on_input, on_disconnect
         self.clients_max = clients_max or _clients_max()
         self.clients: dict[int, Client] = {}
@@ -264,8 +263,8 @@ class RespListener:
 
     @property
     def connection_count(self) -> int:
-        """Return the number of connections, including those that are not yet accepted as
-        clients."""
+        """Return the number of open client connections. With TLS, this includes those whose
+        handshake is not complete."""
         return len(self.clients)
 
     def on_timer(self, now: float) -> None:

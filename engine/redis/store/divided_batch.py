@@ -41,8 +41,10 @@ class DividedBatch:
         self.responses, self.missing = [b""] * len(batch), len(batch)
 
     def finish(self) -> tuple[list[Any], list[Any], list[tuple[Any, CommandBatch]]]:
-        """Write the replies to the batch's commands into the client's output, once all responses
-        have arrived. Return the result of `CommandBatch.on_response`."""
+        """Write the replies to this batch of commands into the client's output, once all shards
+        have responded. Return the three lists of `CommandBatch.on_response`: the clients that have
+        no pending commands left, the responses to the gateway's own requests, and the commands to
+        resend because their responses did not fit."""
         responses = self.responses
         if self._batch.mode == READ and sum(map(len, responses)) > RESPONSE_BYTES_MAX:
             _truncate(responses)
@@ -62,16 +64,16 @@ def _truncate(responses: list[bytes]) -> None:
 
 
 class DividedBatches:
-    """Unsent fast-path requests of all clients, sorted by shard. `find_shard` returns the shard of
-    a key, or the error to reply with, such as MOVED."""
+    """Unsent key/value requests for the simple commands of all clients, such as GET and SET, sorted
+    by shard. `find_shard` returns the shard of a key, or the error to reply with, such as MOVED."""
 
     def __init__(self, find_shard: Callable[[bytes], int | CommandError]) -> None:
         self._find_shard = find_shard
         self._unsent: dict[tuple[int, int], _ShardRequests] = {}
-        """Requests by shard and mode."""
+        """Key/value requests that have not been sent yet, by (shard, `READ` or `WRITE`)."""
         self._full: list[tuple[tuple[int, int], _ShardRequests]] = []
-        """Groups of requests that already fill a frame and wait to be sent, each with its shard and
-        mode."""
+        """Groups of requests that have reached the size limit of one message and wait to be sent,
+        each with its (shard, `READ` or `WRITE`)."""
         self._answered: list[DividedBatch] = []
 
     @property
@@ -129,7 +131,8 @@ class _ShardRequests:
 
     @property
     def is_full(self) -> bool:
-        """Return whether further requests need another frame."""
+        """Return whether these requests have reached the limit of one message to the shard, so that
+        further ones need another message."""
         return self._size >= FRAME_BYTES or len(self.packed) == FRAME_REQUESTS_MAX
 
     def add(self, batch: DividedBatch, position: int, packed: bytes) -> None:

@@ -45,9 +45,9 @@ def is_too_long(keys: Sequence[bytes]) -> bool:
 
 
 def check_long_command(args: Sequence[bytes], size: int, limit: int) -> None:
-    """Check a command whose `size` exceeds the usual `limit`, and raise CommandError unless it can
-    be split into parts. A command that can be split may be as large as a reply to KEYS, so that all
-    returned keys can be passed to DEL."""
+    """Raise CommandError for a command of `size` bytes, more than the usual `limit`, unless it is a
+    multi-key command such as DEL that can be split into smaller ones. Such a command may be as
+    large as a reply to KEYS, so that all returned keys can be passed to DEL."""
     if args[0].lower().decode("latin-1") in DIVISIBLE and max(map(len, args)) < WHOLE_BYTES_MAX:
         limit = REPLY_BYTES_MAX
     if size > limit:

@@ -41,8 +41,9 @@ from engine.redis.store.store_part import StorePart
 from engine.sansio import NEVER, SECOND, Nanos
 
 SHARED_TIME: Nanos = SECOND // 4
-"""Time for which several commands are retried together after conflicts with other writers. After
-it, only the first one is retried, since it conflicts less often alone."""
+"""Time for which a gateway keeps retrying several Redis commands as one store transaction after
+conflicts with other writers. After it, only the first command is retried, since it conflicts less
+often alone."""
 _FIRST_LEASE = (2 + int.from_bytes(os.urandom(8)) % ((ALL_SHARDS_LEASE >> 30) - 2)) << 30
 _LEASE_IDS = range(_FIRST_LEASE, _FIRST_LEASE - (1 << 30), -64)
 """IDs for the leases that this process grants. They descend, so that they do not collide with the
@@ -216,12 +217,10 @@ class Fallback:
 
 
 def _is_blind(task: Task, is_long: bool) -> bool:
-    """Return whether a command may be written without checking that its keys are unchanged, as a
-    plain SET may.
-
-    A long DEL (`is_long`) has to be written that way, since it takes several transactions. The
-    count in its reply may therefore be out of date.
-    """
+    """Return whether the changes of a command may be stored without checking that its keys are
+    unchanged since they were read, as those of a plain SET may. That also holds for a DEL or UNLINK
+    with too many keys for one store transaction (`is_long`), so the count in its reply may be out
+    of date."""
     if task[4] is not None:
         return False
     name, *args = task[3][0]

@@ -44,11 +44,12 @@ CHECK_PAUSE: Nanos = SECOND // 200
 costly, since thousands of frames may be waiting."""
 EXTENSIONS_MAX = 10
 SHORT_FRAME_BYTES = 1 << 12
-"""Frames for the executor up to this size are combined into one network message if they go to the
-same replica."""
+"""Size up to which requests with Redis commands are combined into one network message if they go to
+the same replica."""
 _FIRST_NUMBER = 1 << 40
-"""Start of the forwarder's own frame numbers. It is high enough not to collide with the numbers
-that the fast path's request buffer gives to its frames in an unsharded store."""
+"""Value from which the forwarder numbers its request messages. It is high enough to avoid the
+numbers of the messages for simple commands such as GET, which compiled code assigns separately in
+an unsharded store."""
 
 
 class Sender(Protocol):
@@ -92,7 +93,8 @@ class Forwarder:
         return Route(UNSHARDED if self._connections.state is None else 0, group, is_fixed=True)
 
     def next_number(self, route: Route) -> int:
-        """Return the number for a new frame."""
+        """Return an unused number for a request message, by which its response is matched to it. In
+        a sharded store, the number also encodes the shard of `route`."""
         self._last_number += 1
         is_plain = route.shard == UNSHARDED
         return self._last_number if is_plain else number_for(self._last_number, route.shard)
@@ -103,7 +105,7 @@ class Forwarder:
         self._senders[sender] = None
 
     def add(self, frame: InFlightFrame, now: Nanos) -> None:
-        """Send a new frame."""
+        """Queue a new request message for sending, and start its timeout."""
         frame.deadline = frame.first_deadline(now)
         self._in_flight[frame.number] = frame
         self._unsent.append(frame)
@@ -150,7 +152,8 @@ class Forwarder:
         return self._send_frames(now) if self._unsent else []
 
     def _check_frames(self, now: Nanos) -> None:
-        """Queue the frames that are due again, and fail those whose deadline has passed."""
+        """Go through the unanswered requests: queue those that are due for a retry, and fail those
+        whose deadline has passed."""
         check_at = self._check_at = NEVER
         for frame in list(self._in_flight.values()):
             if not frame.retry_at:  # it is queued
@@ -242,8 +245,8 @@ class Forwarder:
     # --- receiving --------------------------------------------------------------------------------
 
     def receive(self, now: Nanos) -> list[Received]:
-        """Handle the messages that other replicas have sent, and return those that the forwarder
-        does not handle itself."""
+        """Handle the messages that other replicas have sent, such as responses and redirects.
+        Return the messages of other kinds, for the caller to handle."""
         unknown = []
         for event in self._connections.receive():
             if isinstance(event, LinkChanged):

@@ -39,7 +39,8 @@ class GroupConnections:
         self.store = ""
         """Identity of the store, once it is known."""
         self._configuration = -1
-        """Number of the configuration whose groups are connected."""
+        """Number of the shard configuration (the list of groups and their shards) for which the
+        connections were opened."""
         self._lacks_keys = False
         """True while some replica cannot be connected to, because this host's cluster file does not
         list it yet. The attempt is repeated periodically."""
@@ -169,7 +170,8 @@ class GroupConnections:
     # --- leaders ----------------------------------------------------------------------------------
 
     def leader_of(self, group: int, now: Nanos) -> str:
-        """Return the replica of a group to which requests are sent, or "" if none is connected."""
+        """Return the client endpoint of a group's presumed leader, to which requests should be
+        sent, or "" if no replica of the group is connected."""
         raft = self._replica.raft
         if raft.leader == raft.node_id and group == self.own_group:
             return self.own_endpoint

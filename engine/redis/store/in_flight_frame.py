@@ -58,8 +58,8 @@ class InFlightFrame:
 
     @property
     def ends_request(self) -> bool:
-        """Return whether the frame carries no new command, but only confirms or cancels an earlier
-        request."""
+        """Return whether this message carries no new Redis command, but only confirms that earlier
+        replies were delivered, or cancels an earlier request."""
         return False
 
     def first_deadline(self, now: Nanos) -> Nanos:
@@ -82,7 +82,8 @@ class InFlightFrame:
         raise NotImplementedError
 
     def finish(self, error: bytes, now: Nanos) -> None:
-        """Deliver the response, or this error reply if there was none in time."""
+        """End this request, and pass its result to its originator. `error` is b"" if the response
+        has arrived, and otherwise the error reply to pass on instead."""
         raise NotImplementedError
 
     @property

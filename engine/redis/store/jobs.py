@@ -92,14 +92,16 @@ class Pipeline:
         self.is_closed = False
         """True if no further command may be added to this pipeline."""
         self.wait: Share | None = None
-        """Blocking command in flight."""
+        """The blocking command of this pipeline, such as BLPOP, that has been sent to a leader and
+        is not answered yet; None if there is none."""
         self.pop: Job | None = None
         """Last command or transaction in this pipeline that only pops elements, as LPOP does; None
         if there is none."""
 
     def add(self, job: Job) -> None:
-        """Queue a command, transaction or script for sending, and close the pipeline if it is now
-        full. The caller must add the placeholder for the reply to `slots`."""
+        """Queue a command, transaction or script for sending. If the pipeline has now reached its
+        limit, mark it as accepting no more. The caller must add the placeholder for the reply to
+        `slots`."""
         self.unsent.append(job)
         self.size += job.size
         if self.size >= BYTES_MAX or len(self.unsent) >= JOBS_MAX:

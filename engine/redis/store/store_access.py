@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from engine.replica.replica_process import ReplicaProcess
 
 WAIT_MAX: Nanos = 30 * SECOND
-"""Time after which a command that is still queued behind slow scripts is refused with BUSY.
+"""Time after which a command that is still queued behind slow Lua scripts is refused with BUSY.
 Otherwise clients that time out and repeat a slow script would build an unlimited backlog."""
 BUSY = encode_error(
     f"BUSY commands have waited {WAIT_MAX // SECOND} s for slow scripts; nothing was executed"
@@ -114,14 +114,16 @@ class StoreAccess:
             self._watched.refresh(now)
 
     def send_due(self, now: Nanos) -> list[bytes]:
-        """Send the requests that are due. Returns those for this replica's own request handler."""
+        """Send the requests that are new or due for a retry to the other replicas. Return the
+        encoded requests that the gateway's own replica has to execute."""
         if self.is_sharded:
             self._finish_batches()
             self._plain.send(self._submit)
         return self.forwarder.send_due(now)
 
     def handle_message(self, message: object, now: Nanos) -> None:
-        """Handle a message of this replica's own request handler."""
+        """Handle a message, such as a response, that the gateway's own replica has passed to it
+        directly instead of over the network."""
         self.forwarder.handle_message(self.connections.own_endpoint, message, now)
         if self.is_sharded:
             self._finish_batches()
@@ -201,8 +203,9 @@ class StoreAccess:
         return part
 
     def scanned_parts(self) -> Sequence[StorePart]:
-        """Return the shards that commands such as SCAN and FLUSHDB cover. These are all shards, but
-        in cluster mode only those for which no master in another group is known."""
+        """Return the shards that commands such as SCAN and FLUSHDB cover. Normally these are all
+        shards. In Redis Cluster mode, a shard is left out if a reachable node of another group
+        serves it, since clients send such commands to each master."""
         nodes, shards = self.nodes, range(self._shard_count) or (UNSHARDED,)
         return [self.part(one) for one in shards if nodes is None or nodes.owner_of(one) is None]
 
@@ -239,7 +242,8 @@ class StoreAccess:
             self._sender(shard).add(share)
 
     def end_wait(self, pipeline: Pipeline) -> None:
-        """End the blocking command of a pipeline, if it has one."""
+        """Cancel the blocking command, such as BLPOP, on which a connection's `pipeline` of
+        commands is waiting, if there is one."""
         if (share := pipeline.wait) is not None:
             self._sender(share.jobs[0].shard).cancel(share)
 
@@ -268,12 +272,13 @@ class StoreAccess:
             self._on_returned(pipeline)
 
     def _unless_waiting(self, pipeline: Pipeline, job: Job, result: Result) -> Result:
-        """Return the result of a blocking command, or None if the command must be sent again to
-        keep waiting.
+        """Decide what to do with the `result` of the blocking command `job`: return the reply for
+        the client, or None if the command must be sent again to keep waiting.
 
-        The command also keeps waiting while there is no leader, until its own timeout. The
-        exception is a write that may have taken effect and, unlike a pop, would not be undone
-        automatically.
+        It keeps waiting if a first, non-blocking attempt has found nothing. If no leader has
+        answered, it also keeps waiting until its own timeout, with two exceptions that return an
+        error: the gateway is stopping, or the command may have made a change that, unlike a pop, is
+        not undone automatically.
         """
         is_hopeful, job.is_hopeful = job.is_hopeful, False
         pipeline.client.was_served = result not in NULLS and result not in OUTAGES

@@ -33,9 +33,9 @@ More requests are split over several frames."""
 BatchCallback = Callable[
     [list[Any], list[tuple[Any, Any]], list[tuple[Any, CommandBatch]], bytes], None
 ]
-"""Callback for a finished batch of requests. Its arguments are the three lists that
-`CommandBatch.on_response` or `CommandBatch.fail` has returned, and the error reply, or b"" if the
-batch succeeded."""
+"""Callback for a finished batch of key/value requests. Its arguments are the clients that have no
+pending commands left, the responses to the gateway's own requests, the commands to resend because
+their responses did not fit, and the error reply (b"" if the batch succeeded)."""
 
 
 class _BatchFrame(InFlightFrame):
@@ -63,8 +63,8 @@ class _BatchFrame(InFlightFrame):
 
 
 class StorePart:
-    """Sends the native requests in `buffer` to one shard, or to an unsharded store. It also caches
-    the shard's time, limits and format level, which `probe` reads.
+    """Sends the plain key/value requests in `buffer`, such as get and put, to one shard, or to an
+    unsharded store. It also caches the shard's time, limits and format level, which `probe` reads.
 
     For an unsharded store, one frame of reads and one of writes are in flight at a time, while the
     next ones fill up. Frames for a shard are sent at once, since each shard gets only a few of the
@@ -92,8 +92,8 @@ class StorePart:
     # --- requests ---------------------------------------------------------------------------------
 
     def submit(self, mode: int, owner: ResponseReceiver, packed: list[bytes]) -> None:
-        """Queue packed requests so that they are sent in the same frame. `owner` receives their
-        responses; see `RequestBuffer.submit`."""
+        """Queue encoded key/value requests so that they are sent to the shard in one message.
+        `mode` is `READ` or `WRITE`. `owner` receives their responses, or an error reply."""
 
         def proceed(error: bytes) -> None:
             if error:

@@ -1,4 +1,5 @@
-"""Frames for the executor (`engine.redis.executor.requests`) while they are in flight."""
+"""Request messages (frames) with Redis commands that a gateway has sent to a shard's leader, and
+that are not answered yet. `engine.redis.executor.requests` defines their format."""
 
 from __future__ import annotations
 
@@ -29,8 +30,9 @@ FIGURES_TIMEOUT: Nanos = SECOND // 2
 """Time for which INFO waits for a group's key counts. It is short because client libraries send
 INFO before they use a new connection."""
 PAUSE_MAX: Nanos = 2 * SECOND
-"""If this process was paused for longer than this, the leader may have put back the popped elements
-in an answer. The frame is then sent again, instead of trusting that answer."""
+"""Longest pause of this process after which the gateway still trusts an answer with popped
+elements, as from LPOP. After a longer one, the leader may have put the elements back for lack of a
+confirmation, so the request is sent again."""
 TIMEOUT_GRACE: Nanos = SECOND // 2
 """Time past its own timeout after which a blocking command ends even though no leader can be
 reached."""

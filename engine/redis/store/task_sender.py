@@ -90,7 +90,8 @@ class TaskSender:
         self.sessions = TaskSessions(part)
         self._paused_until: Nanos = 0
         self._is_down = False
-        """True after a frame has gone unanswered, until a probe of the shard gets a response."""
+        """True from the time that a request to the shard has gone unanswered until the shard
+        responds to a test request."""
 
     def add(self, share: Share) -> None:
         """Queue one connection's commands for the next frame of reads or writes to this shard. A

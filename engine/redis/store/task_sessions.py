@@ -27,8 +27,8 @@ alone. If this gateway dies during that time, the popped element is delivered tw
 
 
 class _Answer:
-    """Answer of the leader with popped elements whose delivery the gateway has not confirmed yet.
-    `jobs` are the pop commands that returned those elements."""
+    """Answer from a leader that contains popped elements, as from LPOP. The gateway has yet to
+    confirm that they reached their clients. `jobs` are the commands that popped them."""
 
     __slots__ = ("answered_at", "jobs", "renew_at", "sequence", "session")
 
@@ -50,9 +50,10 @@ class TaskSessions:
         """Answers with popped elements whose replies may not have been written to the clients'
         sockets yet."""
         self._owed: dict[bytes, tuple[int, bytes | None, Nanos]] = {}
-        """Confirmations that are still to be sent as empty frames, by session. Each is (sequence
-        number, value of `PASSED_ON` or None if nothing has to be put back, time at which to send
-        it)."""
+        """Reports of which popped elements have reached their clients, by session, that the gateway
+        still has to send to the leader as requests without commands. Each is (sequence number, one
+        byte per pop that is 0 if it must be undone or None if none must, time at which to send it).
+        """
         self._owed_in_flight = 0
         self._check_at: Nanos = NEVER
 
@@ -80,9 +81,9 @@ class TaskSessions:
         self._free.clear()
 
     def on_answered(self, frame: TaskFrame, pops: Sequence[Job], now: Nanos) -> None:
-        """Return the session of an answered frame to the pool. If the frame has popped elements
-        (`pops`), first keep the session until it is known whether their replies were written to the
-        clients."""
+        """Handle the answer to a request (`frame`) by returning its session to the pool of unused
+        sessions. If the request has commands that popped elements (`pops`), keep the session until
+        it is known whether their replies were written to the clients."""
         self._owed.pop(frame.session[0], None)
         if pops:
             self._unwritten.append(_Answer(frame, pops, now))

@@ -166,9 +166,10 @@ class RedisSource:
         return [(b"PEXPIRETIME", key)] if self._has_expire_time else [(b"PTTL", key), (b"TIME",)]
 
     def _split_expiry(self, replies: list[Any]) -> tuple[int | None, list[Any]]:
-        """Split the replies to the commands of `_read_expiry` off the front of `replies`. Return
-        the key's expiry and the remaining replies. The expiry is a Unix time in milliseconds, 0 if
-        the key does not expire, or None if it does not exist."""
+        """Take a key's expiry from the first of `replies`, which answer the commands of
+        `_read_expiry` and then others. Return the expiry and the remaining replies. The expiry is a
+        Unix time in milliseconds, 0 if the key does not expire, or None if the key does not exist.
+        """
         time, *others = replies
         start = 0 if self._has_expire_time else source_rows.unix_ms(others.pop(0))
         if time >= 0:
@@ -178,11 +179,11 @@ class RedisSource:
         return None, others
 
     def read_in_pages(self, found: KeyInfo) -> tuple[KeyRecord, Iterator[Rows]]:
-        """Start to read a large hash, list or other container. Return its record without rows, and
-        an iterator over pages of its rows.
+        """Start to read a large hash, list or other collection from Redis. Return its record
+        without members, and an iterator over pages of its members.
 
-        Both this call and the iterator raise KeyChanged if the key changes meanwhile. A stream may
-        change, unless it or one of its consumer groups is deleted.
+        Both this call and the iterator raise KeyChanged if the key changes meanwhile. For a stream,
+        they do so only if the stream or one of its consumer groups is deleted.
         """
         key, kind = found.key, found.kind
         watch: list[Command] = [] if kind == "stream" else [(b"WATCH", key)]

@@ -136,9 +136,9 @@ def _read_group(
 def _id_pages(
     redis: RedisConnection, command: Command, last_id: bytes, option: Command, step: int
 ) -> Iterator[tuple[list[Any], int]]:
-    """Yield the pages of XRANGE or XPENDING up to `last_id`, each with the server's Unix time in
-    milliseconds. The first ID of each page is computed here, since Redis before 6.2 has no
-    exclusive ranges."""
+    """Run `command`, XRANGE or XPENDING, repeatedly for all stream IDs up to `last_id`, `step`
+    entries at a time. Yield each reply with the server's Unix time in milliseconds. The first ID of
+    each page is computed here, since Redis before 6.2 has no exclusive ranges."""
     first = 0
     while first <= int.from_bytes(last_id):
         ids = first.to_bytes(STREAM_ID.size), last_id
