@@ -52,8 +52,8 @@ class CommandQueue:
         """Number of commands still to be sent one per request. After a batch is refused, its
         commands are retried alone, so that only the one at fault fails."""
         self._answered_at: Nanos = 0
-        """Time of the last answer. The timeout counts from then, so queued commands do not time out
-        while those ahead of them make progress."""
+        """Time at which the replicas last answered a request of this queue. The timeout counts from
+        then, so queued commands do not time out while those ahead of them make progress."""
         loop.call_soon(self._send)
 
     def _take_batch(self, overdue: Nanos) -> list[QueuedCommand]:
@@ -98,8 +98,9 @@ class CommandQueue:
         return self._loop
 
     def done(self) -> bool:
-        """Return whether to abandon the request because its commands were cancelled. Before it is
-        first sent, one cancelled command is enough; afterwards, all must be cancelled."""
+        """Return whether the store's client should abandon the current request, because callers
+        have cancelled its commands. Before the request is first sent, one cancelled command is
+        enough; afterwards, all must be cancelled."""
         cancelled = [future.done() for _, _, future, _ in self._batch]
         return all(cancelled) if self._request.send_count else any(cancelled)
 

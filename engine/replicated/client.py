@@ -54,15 +54,17 @@ def wire_name(definition: ReplicatedClass, method: str) -> bytes:
 
 
 def prepare_commands(names: Sequence[bytes], arguments: Sequence[bytes]) -> PreparedRequest:
-    """Return a store request that runs several commands in order. Its result is the revision and
-    the list of outcomes. That list may be shorter than `names`; the remaining commands were then
-    not run."""
+    """Return a store request that runs several commands of a replicated class in order. The
+    request's result is the revision (the number of commands run so far) and a list with each
+    command's result or exception. That list may be shorter than `names`; the remaining commands
+    were then not run."""
     return CheckedRequest(WRITE, (CALL, names, arguments), True, _decode, None)
 
 
 def prepare_call(definition: ReplicatedClass, method: str, arguments: bytes) -> PreparedRequest:
-    """Return the store request for one command or query. Its result is the revision and a list with
-    the call's outcome."""
+    """Return the store request for one command or query of a replicated class. The request's result
+    is the revision (the number of commands run so far) and a list of one item, the call's result or
+    exception."""
     name = wire_name(definition, method)
     if definition.methods[method] == COMMAND:
         return prepare_commands([name], [arguments])

@@ -28,8 +28,9 @@ if TYPE_CHECKING:
     from engine.replicated.state_machine import ClassStateMachine
 
 ROUNDS_PER_PROBE = 64
-"""Maximal number of comparison rounds between two `GetClassDigest` requests to a follower that has
-never answered one. Such a follower may run release 0.3, which does not know that request."""
+"""Maximal number of the leader's periodic checksum comparisons that pass before it again sends
+`GetClassDigest` to a follower that has never answered that request. Such a follower may run release
+0.3, which does not know it."""
 
 
 class FollowerDigests:
@@ -41,7 +42,8 @@ class FollowerDigests:
         """True once the follower has shown that it runs a release later than 0.3."""
         self.rounds = 0
         self.latest = -1, 0
-        """Revision and digest in the follower's last report."""
+        """The follower's last report: the number of commands that it had run, and its running
+        checksum after them."""
         self.agreed_at = -1
         self.differs_at: int | None = None
         self.difference = ""
@@ -92,8 +94,9 @@ class DigestComparison:
     def on_digest(
         self, machine: ClassStateMachine, member: int, revision: int, digest: int
     ) -> None:
-        """Record a follower's digest after command number `revision`, and whether it equals the
-        leader's. Ignore it if the leader's recent checksums do not include that command."""
+        """Record a follower's running checksum (`digest`) after command number `revision`, and
+        whether it equals the leader's. Ignore it if the leader has no checksum for that command
+        among its recent ones."""
         one, own = self.follower(member), digest_at(machine.trail, machine.revision, revision)
         if own is None:
             return
@@ -136,9 +139,9 @@ class DigestComparison:
         return bool(found) and not self._is_confirmed(max(found))
 
     def may_resume(self, revision: int) -> bool:
-        """Return whether a group that has halted at command number `revision` may resume. A
-        majority must agree with the leader, and no replica may run release 0.3, which would stay
-        halted."""
+        """Return whether a group that stopped serving at command number `revision`, because its
+        replicas differed, may serve again. A majority must agree with the leader's state, and no
+        replica may run release 0.3, which would stay halted."""
         return self.are_all_upgraded and self._is_confirmed(revision)
 
     def successor(self, revision: int) -> int:
@@ -155,8 +158,9 @@ class DigestComparison:
         return 0
 
     def hopeless_difference(self, machine: ClassStateMachine) -> str:
-        """Return a description of how the replicas differ, if no majority can agree on the digest
-        after the last command, whatever the remaining replicas report. Otherwise return ""."""
+        """Return a description of how the replicas' states differ, if it is certain that no
+        majority of them has the same checksum after the last command, even counting those that have
+        not reported it yet. Otherwise return ""."""
         peers = self._peers()
         votes = {member: one.latest for member, one in peers.items()}
         votes[self._leader] = machine.revision, machine.digest

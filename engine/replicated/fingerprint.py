@@ -38,16 +38,17 @@ from engine.replicated.definition import COMMAND, ReplicatedClass, marked_method
 from engine.replicated.values import is_own_file, is_own_module
 
 VERSION = 2
-"""Highest version of the log entry that binds a group to its class's fingerprint. A group switches
-to version 2 when it first needs `EXTENDED` arguments, or resumes after a halt. Release 0.3 refuses
-version 2."""
+"""Highest format version of the log entry that records the fingerprint (checksums) of a replicated
+class's code. A group switches to version 2 when it first needs arguments that release 0.3 cannot
+decode, or resumes after a halt. Release 0.3 refuses version 2."""
 SHOWN_MAX = 5
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _IGNORED_FIELDS = ("annotation", "returns", "type_comment", "kind", "ctx")
 _FOR_PEOPLE = ("__repr__", "__str__")
 _CONSTANTS = (NoneType, Number, str, bytes, tuple, frozenset, type, FunctionType, ModuleType)
 _WHOLE = "*"
-"""Special name that stands for a whole module in a `Place`, instead of one definition in it."""
+"""Placeholder for the name in a pair (module, name) that refers to the whole module, instead of one
+definition in it."""
 
 Place = tuple[str, str]
 """Location of a definition: (module, name). The name is a global such as `LIMIT`, or a member such
@@ -196,9 +197,9 @@ class ReachedCode:
                 yield name
 
     def _imported_places(self, module: str, nodes: Iterable[ast.AST]) -> Iterator[Place]:
-        """Yield (module, name) for the code on which the import statements among `nodes` depend. An
-        imported module of the user counts as a whole. The exception is the replicated class's own
-        module, of which only the imported names count."""
+        """Yield (module, name) for the user's code that the import statements among `nodes` bring
+        in. For the module that defines the replicated class, yield only the imported names. For any
+        other module of the user, the name is `_WHOLE`, which stands for all of it."""
         for node in nodes:
             for name in self._imports(module, [node]):
                 if name != self._home:

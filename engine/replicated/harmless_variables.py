@@ -150,9 +150,9 @@ class UserCode:
         return None
 
     def _builds_alone(self, build: _Build, name: str) -> bool:
-        """Return whether a lazy initialization computes the variable `name` in isolation. Its block
-        must use no argument or local variable of the surrounding function except the key, and must
-        not be left early."""
+        """Return whether the lazy initialization `build` gives the variable `name` the same value
+        whichever call triggers it. Its block must use no argument or local variable of the
+        surrounding function, except the key of a memoization table, and must not be left early."""
         function, inside = self._function_of(build.guard), _nodes(build.block)
         if function is None or name not in map(_name_of, inside):
             return False
@@ -290,10 +290,13 @@ def _result_of(call: ast.Call, depth: int) -> list[tuple[ast.AST, int]] | None:
 
 
 def _copy(node: ast.AST, depth: int) -> list[tuple[ast.AST, int]]:
-    """Return the expressions that must still be checked for changes after `node` has made a shallow
-    copy of a container. That is none if the container's items are immutable, and otherwise `node`
-    itself. It is returned with one more mutable level than `depth`, since calls such as `zip` wrap
-    the items in pairs."""
+    """Follow a container with `depth` levels of mutable nesting into the shallow copy that `node`
+    makes of it. Return the (expression, depth) pairs through which the original could still be
+    changed.
+
+    The list is empty if the container's items are immutable. Otherwise it holds `node`, with `depth
+    + 1` because calls such as `zip` wrap the items in pairs.
+    """
     return [(node, depth + 1)] if depth > 1 else []
 
 

@@ -36,9 +36,13 @@ class LastDigest:
                 self.revision, self._digest = _RECORD.unpack(data)
 
     def advance(self, before: int, revision: int, digest: int) -> None:
-        """Handle an applied log entry that has moved the revision from `before` to `revision`. If a
-        replay has just reached the recorded revision, raise RefusedError unless `digest` equals the
-        recorded one. Beyond that revision, record the new digest."""
+        """Check or record the running checksum `digest`, after a log entry has raised the number of
+        commands run from `before` to `revision`.
+
+        If a replay of the log has just reached the command that the file records, raise
+        RefusedError unless `digest` equals the recorded one. For a later command, write the new
+        values to the file.
+        """
         if before < self.revision <= revision and digest != self._digest:
             raise RefusedError(
                 f"{self._name} gives other results or another object for its first {revision} "
@@ -50,9 +54,10 @@ class LastDigest:
             self._write(revision, digest)
 
     def forget(self) -> None:
-        """Clear the recorded digest, so that the next replay is not checked against it. This is
-        needed when the replica's state is repaired, and so that the object of a halted group can
-        still be saved."""
+        """Clear the recorded checksum of the commands' results, so that the next replay of the log
+        is not checked against it. This is needed when the replica takes over the majority's state,
+        and so that the object can still be saved after the group has halted because its replicas
+        differ."""
         self._write(0, 0)
 
     def _write(self, revision: int, digest: int) -> None:

@@ -13,8 +13,8 @@ from engine.wire.codec import register_message
 @register_message(229)
 class CommandTrail(Record):
     """Checksums of a replica's latest commands, up to command number `last` (see
-    `engine.replicated.trail`). A follower sends them in reply to a `StateDigest` that differs from
-    its own digest."""
+    `engine.replicated.trail`). A follower sends them when the running checksum that the leader has
+    sent in a `StateDigest` differs from its own."""
 
     last: int
     rows: tuple[tuple[int, str, int, int, int], ...]

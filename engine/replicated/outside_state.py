@@ -1,5 +1,5 @@
 """Detection of changes to state in the user's code that lies outside of the replicated object, and
-so is in no snapshot and no model.
+so is neither saved in snapshots nor restored by the linearizability checker.
 
 That state consists of global variables, attributes of classes and of enum members, default
 factories of dataclasses, and the defaults, closures and attributes of functions. Objects of

@@ -45,8 +45,9 @@ SLOW_QUERY: Nanos = SECOND // 20
 """Duration after which a query counts as slow: its client may have resent it meanwhile."""
 CATCH_UP_MAX: Nanos = SECOND // 50
 CATCH_UP_BYTES_MAX = 1 << 20
-"""Limits on the log entries that the forked copy has missed: the time to apply them, and their
-size. Beyond either, forking again is cheaper than catching up."""
+"""Limits on the log entries that the forked query process has yet to apply to its copy of the
+object: the time to apply them, and their size. Beyond either, forking again is cheaper than
+catching up."""
 UNCHECKED_AGE_MAX: Nanos = SECOND
 """Maximal age of a forked copy of the object once a query has run on it without a full check for
 changes. This limits how long an undetected change is visible."""
@@ -109,8 +110,9 @@ class QueryRunner:
     # --- in the replica ---------------------------------------------------------------------------
 
     def add_entry(self, body: bytes, duration: Nanos) -> None:
-        """Queue an applied entry for the forked copy, or mark the copy as outdated if catching up
-        would cost too much. `duration` is the time that the replica took to apply the entry."""
+        """Queue a log entry that the replica has applied, so that the forked query process applies
+        it to its copy of the object too. If catching up would cost too much, mark that copy as
+        outdated instead. `duration` is the time that the replica took to apply the entry."""
         self._missed_bytes += len(body)
         self._missed_time += duration
         if self._missed_bytes > CATCH_UP_BYTES_MAX or self._missed_time > CATCH_UP_MAX:
@@ -142,8 +144,9 @@ class QueryRunner:
         self._ended = [pid for pid in self._ended if not _reap(pid)]
 
     def start(self, machine: ClassStateMachine, frames: list[bytes]) -> None:
-        """Send a round of query frames to the child process, forking a new child if necessary.
-        Raises OSError if no child can be started."""
+        """Send clients' request messages (`frames`), each with one or more queries, to the child
+        process that runs them, forking a new child if necessary. Raises OSError if no child can be
+        started."""
         if self._idle_exits >= IDLE_EXITS_MAX:
             self._idle_exits = 0
             raise ChildProcessError
@@ -163,11 +166,14 @@ class QueryRunner:
         return True
 
     def finish(self) -> tuple[list[bytes], list[bytes]]:
-        """Collect the result of a finished round of queries. Return the answers, and the name and
-        arguments of each query that was slow.
+        """Collect the child process's reply to the request messages that were passed to `start`.
 
-        There may be fewer answers than frames, or none. The remaining frames must be run in another
-        round.
+        Return two lists. The first has one encoded response per message, in order; a message may
+        hold several queries. The second has the name and arguments of each query that was slow.
+
+        The first list is shorter if the responses reached their size limit, and empty if the child
+        died or its copy of the object went wrong. The caller must pass the unanswered messages to
+        `start` again.
         """
         assert self._socket is not None
         reply = _receive(self._socket)
@@ -258,8 +264,10 @@ class QueryRunner:
         return [answers, self._slow, self._is_checked, self._checks.debt, self._checks.counts]
 
     def _run_query(self, machine: ClassStateMachine, method: str, data: bytes) -> Outcome:
-        """Run one query in the child. Now and then, compare the whole object before and after;
-        otherwise compare only a cheap summary. Raises _CopyInDoubt if that summary has changed."""
+        """Run one query in the forked child and return its outcome, checking that it leaves the
+        object unchanged. Now and then the whole object is compared before and after. Otherwise only
+        each attribute's value, length or identity is compared, and a difference raises
+        _CopyInDoubt."""
         definition, mark = machine.definition, hash((method, data)).to_bytes(8, signed=True)
         if mark in self._fatal:
             return failure(definition, f"The query {definition.name}.{method} ended its process.")

@@ -52,9 +52,9 @@ class QueryRequestHandler(KvRequestHandler):
         self._queries = queries
         self._output = redirect_stdout(LogOutput())
         self._rounds: deque[tuple[tuple[InFlight, Nanos], Frames]] = deque()
-        """Batches (rounds) of confirmed query frames that are not answered yet, the oldest first.
-        Each comes with the ReadIndex round that confirmed it and the time of that confirmation, for
-        the slow log."""
+        """Batches of query requests that are not answered yet, the oldest first. Each comes with
+        the leadership check (ReadIndex) that allowed it to run and the time at which that check
+        ended, for the log of slow requests."""
         self._is_running = False
         """True while the query process is running the first batch in `_rounds`."""
         self._held_until: Nanos = NEVER
@@ -134,8 +134,8 @@ class QueryRequestHandler(KvRequestHandler):
             self._held_until, self._read_round_active = NEVER, False
 
     def _answer_queries(self, answers: list[bytes]) -> Frames:
-        """Send `answers` to the clients of the first frames in the current batch of queries. Remove
-        those frames from the batch, and return them."""
+        """Send `answers`, one per request message, to the clients whose messages come first in the
+        current batch of queries. Remove those messages from the batch, and return them."""
         (read_round, frames), slowlog = self._rounds[0], self.slowlog
         batch, frames[:] = frames[: len(answers)], frames[len(answers) :]
         self.outcomes["reads"] += len(batch)
@@ -171,8 +171,8 @@ class QueryRequestHandler(KvRequestHandler):
         self._run_next()
 
     def _remove(self, is_meant: Callable[[Link, bytes], bool]) -> Frames:
-        """Remove the frames for which `is_meant` is true from the batches of queries that have not
-        started, and return them."""
+        """Remove the waiting query requests for which `is_meant(connection, message)` is true, and
+        return them. Requests that are already running stay."""
         removed = []
         first_waiting = 1 if self._is_running else 0
         for _, frames in islice(self._rounds, first_waiting, None):

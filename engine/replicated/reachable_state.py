@@ -128,8 +128,9 @@ class ReachableState:
         """Return how many nested levels of a value are mutable: 0 for a tuple of strings, 1 for a
         list of strings.
 
-        Return None if it contains mutable objects other than the standard containers. Merely
-        reading an iterator, a `defaultdict` or an object of the user may change it.
+        Return None if it is nested too deeply, or contains mutable objects other than the standard
+        containers, since merely reading an iterator, a `defaultdict` or an object of the user may
+        change it.
         """
         depth, level = 0, [root]
         for number in range(1, DEPTH_MAX):

@@ -1,6 +1,6 @@
 """Request handling on a replica of a class. It extends that of the key/value store in two ways: it
-binds the group to the fingerprint of the class's code, and it repairs or halts replicas whose
-states differ (`DigestComparison`)."""
+records a fingerprint of the class's code in the log, so that replicas with incompatible code refuse
+to run, and it repairs or halts replicas whose states differ (`DigestComparison`)."""
 
 from __future__ import annotations
 
@@ -114,8 +114,8 @@ class ServedClass:
         return ClassRequestHandler(machine, quarantine, self, last, queries)
 
     def bind(self, binding: Fingerprint) -> None:
-        """Record in the replica's folder the fingerprint of the code that the group is bound to.
-        Raises EngineError if this process runs incompatible code."""
+        """Record in the replica's folder the fingerprint of the class's code that the group's log
+        requires (`binding`). Raises EngineError if this process runs incompatible code."""
         if changes := self.fingerprint.changes_since(binding):
             if not binding.changes_since(self.fingerprint):  # a supervisor's restart may help
                 raise EngineError(f"The group has further commands of {binding.name}: update it.")
@@ -179,9 +179,9 @@ class ClassRequestHandler(QueryRequestHandler):
             yield from super().build_proposals(batch)
 
     def _binding_proposals(self, version: int) -> list[Propose]:
-        """Return the proposal of a log entry that binds the group to this process's code
-        fingerprint, in the given `version`. Return an empty list if the group is already bound that
-        way."""
+        """Return a list with one Raft proposal: a log entry, in the format `version`, that makes
+        the fingerprint of this process's code the one that the group requires. Return an empty list
+        if the group already requires exactly that."""
         wanted = self._served.fingerprint
         wanted = wanted if wanted.version == version else wanted._replace(version=version)
         is_bound = self.state_machine.binding == wanted
@@ -267,8 +267,9 @@ class ClassRequestHandler(QueryRequestHandler):
     # --- digests ----------------------------------------------------------------------------------
 
     def _exchange_digests(self, index: int) -> None:
-        """Do nothing. The base class compares digests only after many log entries; for a replicated
-        class, `periodic_events` compares them at short intervals instead."""
+        """Do nothing. The base class compares the replicas' state checksums only after many log
+        entries; for a replicated class, `periodic_events` compares them at short intervals instead.
+        """
 
     @property
     def _comparison(self) -> DigestComparison:

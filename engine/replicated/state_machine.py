@@ -74,8 +74,8 @@ NEEDS_UPGRADE = (
 STORE_OPERATIONS = (commands.CONFIGURE, commands.COMPACT, commands.END_SESSION)
 STORE_READS = (commands.INFO, commands.LIMITS)
 UNSUPPORTED_DEBT = 1 << 16
-"""Size in bytes that is assumed for a replicated object that cannot be encoded. The size decides
-after how many calls the next checksum of the object is attempted (`CheckSchedule.debt`)."""
+"""Size in bytes that is assumed for a replicated object that cannot be encoded. The larger an
+object, the more calls pass before the next attempt to take its checksum (`CheckSchedule.debt`)."""
 DEBT_MAX = 1 << 32
 """Upper limit on the object size that decides how many calls pass between two checksums of the
 replicated object. That size could otherwise be enormous, since it counts a shared object once for
@@ -90,8 +90,8 @@ request; a command is not run again, since its session has stored the real answe
 class ClassStateMachine(KvStateMachine):
     """Replicated state machine whose state is the user's object, `instance`.
 
-    `on_binding` is called with the code fingerprint each time the group is bound to one. It raises
-    an exception if this process runs incompatible code.
+    `on_binding` is called with the code fingerprint each time the log or a snapshot says which code
+    the group requires. The callback raises an exception if this process runs incompatible code.
     """
 
     def __init__(
@@ -197,7 +197,8 @@ class ClassStateMachine(KvStateMachine):
         return self._pack((commands.OK, self.revision, outcomes))
 
     def _run_command(self, method: str, arguments: bytes, is_last: bool) -> Outcome:
-        """Run a command, add its outcome to the digest, and return the outcome.
+        """Run a command of the user's class, and return its encoded result or exception, after
+        adding that to the running checksum which replicas compare.
 
         A checksum of the whole object is expensive. It is taken before and after the first, second,
         fourth, eighth… call of each method. Apart from that, it is taken only after the last
@@ -238,8 +239,9 @@ class ClassStateMachine(KvStateMachine):
         return arguments.startswith(EXTENDED) and self.binding.version < VERSION
 
     def _digest_with(self, result: Any) -> int:
-        """Return the digest extended by the plain encoding of a result, or by a failure marker if
-        the result is too large or cannot be encoded."""
+        """Return the running checksum of all commands, continued over the encoding of `result`. If
+        the result is too large or cannot be encoded, a failure marker takes its place. Objects that
+        the result shares count as separate copies."""
         with suppress(UnsupportedValue):
             piece = self.definition.checksum_codec.plain(result)
             if size_of(piece) <= self.limits.value_bytes:
@@ -280,9 +282,12 @@ class ClassStateMachine(KvStateMachine):
         return crc_of(piece)
 
     def _record(self, method: str, before: int, outcome: int, after: int) -> None:
-        """Advance the revision and the digest after a command, and append its checksums to `trail`.
-        `outcome` is the digest that includes the command's outcome. `before` and `after` are
-        checksums of the object, or `UNCHECKED`."""
+        """Count a command that has run, update the running checksum `digest`, and add the command
+        to the recent history (`trail`) that replicas compare.
+
+        `outcome` is the running checksum continued over the command's result. `before` and `after`
+        are checksums of the whole object around the command, or `UNCHECKED` if none was taken.
+        """
         self.revision += 1
         self.digest = outcome if after == UNCHECKED else crc32c(b"%d %d" % (before, after), outcome)
         self.trail.append((self.digest, method, before, outcome, after))

@@ -73,9 +73,10 @@ def _convert(text: str, hint: Any) -> Any:
 
 
 def _convert_display(text: str, kind: Any, arguments: tuple[Any, ...]) -> Any:
-    """Convert a text of the form `[…]`, `(…)` or `{…}` into a value of type `kind`. Each item is
-    converted from its own source text, so that `1.10` can become an exact `Decimal` without passing
-    through a float."""
+    """Convert a text of the form `[…]`, `(…)` or `{…}` into a value of type `kind`, whose type
+    parameters are `arguments`, such as `(int,)` for `list[int]`. Each item is converted from its
+    own source text, so that `1.10` can become an exact `Decimal` without passing through a float.
+    """
 
     def item(node: Any, hint: Any) -> Any:
         is_quoted = isinstance(node, ast.Constant) and isinstance(node.value, str)

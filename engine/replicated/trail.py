@@ -16,8 +16,9 @@ checked after every call, and one that is a thousand times larger after every th
 UNCHECKED = -1
 
 Row = tuple[int, str, int, int, int]
-"""Checksums of one command in a replica's trail: (digest after the command, method name, checksum
-of the object before, digest including only the outcome, checksum of the object after).
+"""Record of one recent command, by which replicas find where they began to differ: (running
+checksum after the command, method name, checksum of the object before, running checksum with only
+the command's result added, checksum of the object after).
 
 The two checksums of the object may be `UNCHECKED`. The row that is added when a snapshot is loaded
 has an empty method name.
@@ -44,8 +45,9 @@ class CheckSchedule:
 
 
 def digest_at(rows: deque[Row], last: int, number: int) -> int | None:
-    """Return the digest after command number `number`, from a trail whose last row is that of
-    command number `last`. Return None if the trail does not reach that command."""
+    """Return a replica's running checksum after command number `number`. `rows` has the checksums
+    of its latest commands, the last of which is number `last`. Return None if `rows` does not
+    include that command."""
     return rows[number - last - 1][0] if 0 <= last - number < len(rows) else None
 
 

@@ -66,8 +66,8 @@ class UnsupportedValue(UsageError):
 
 
 class _TooDeep(UnsupportedValue):
-    """Raised when a value is nested too deeply for the plain encoding, in which containers nest as
-    they do in the value."""
+    """Raised when a value is nested too deeply to be encoded as nested msgpack. The encoding for
+    snapshots is flat, and has no such limit."""
 
 
 class _ArrayTag(IntEnum):
@@ -92,8 +92,8 @@ _TEXTS = frozenset({str, bytes})
 ATOMS = _SCALARS | _TEXTS
 _TREE_LEVELS_MAX = 16
 """Maximal nesting depth of a value that is passed straight to msgpack. Deeper values are encoded
-bottom-up instead, because the direct way encodes the items of a set twice at each level, once to
-sort them."""
+bottom-up instead, because the direct way encodes a set's items twice, to sort them and to write
+them, which doubles the work at each level."""
 _REPEATS_MAX = 8
 _SIZED = ("builtins", "collections")
 _LEAF, _BRANCH, _OTHER = range(3)
@@ -132,9 +132,10 @@ def _named_zone(moment: Any) -> list[Any]:
 
 
 def _foreign_zone(moment: Any) -> list[Any]:
-    """Encode a time in a zone of pytz or dateutil as two items: the time in a fixed-offset zone
-    whose name identifies the real zone, and its offset. If the zone has no such name or no offset,
-    issue a warning and return an empty list."""
+    """Encode a `datetime` or `time` in a zone of pytz or dateutil as two items: a copy in a
+    fixed-offset `timezone` that is named after the real zone, and the offset from UTC. If the real
+    zone cannot be found again by name, or gives no offset, issue a warning and return an empty
+    list."""
     name, offset = time_zones.name_of_zone(moment.tzinfo), moment.utcoffset()
     if not name or offset is None:
         kept = "loses its zone" if offset is None else "keeps only its offset from UTC"
@@ -156,8 +157,9 @@ def _in_named_zone(_: Any, items: list[Any]) -> Any:
 
 
 def _member_items(member: Any) -> list[Any]:
-    """Return the items that encode an enum member: [None, name], or [value] if it has no name. For
-    a `Flag` they are its unnamed bits, followed by the names of the other bits."""
+    """Return the list that represents an enum member in its encoding: [None, name], or [value] if
+    it has no name. For a `Flag`, the list has an integer with the bits that have no name, followed
+    by the names of the other bits that are set."""
     if isinstance(member, Flag):
         parts = [one for one in type(member) if one in member]
         return [member.value & ~sum(one.value for one in parts), *[one.name for one in parts]]
@@ -306,8 +308,9 @@ def _shareable(items: Iterable[Any]) -> list[Any]:
 def _post_order(
     root: Any, form_of: Callable[[Any], Any], done: dict[int, Any], depth_max: float = inf
 ) -> Iterator[tuple[Any, Any, bool]]:
-    """Walk the objects in a value, children before parents. Yield (object, `form_of(object)`,
-    whether it has children) for each object whose id is not in `done`.
+    """Walk the objects in the value `root`, children before parents, and skip those whose id is in
+    `done`. `form_of(object)` returns a list of the object's children if it is a container. Yield
+    (object, `form_of(object)`, whether it has children that were walked).
 
     The caller must add each yielded object to `done`, and keep a reference to it there so that its
     id is not reused.
@@ -358,8 +361,8 @@ def _set_order(items: list[Any], pieces: list[Piece]) -> list[int]:
 
 
 Expansions = dict[int, tuple[Piece, int, Any]]
-"""Objects that have been encoded so far, by id: (their plain encoding, their nesting depth, the
-object itself)."""
+"""Cache of the objects that have been encoded so far, by id: (encoding with all shared objects
+written out, nesting depth, the object itself)."""
 
 
 class ValueCodec:
@@ -398,8 +401,9 @@ class ValueCodec:
         return EXTENDED + self.save(value)
 
     def plain(self, value: Any, *, any_depth: bool = False) -> Piece:
-        """Return the plain encoding of a value, in which a shared object appears once for each path
-        to it. The result may be a `Rope`, so that heavily shared objects need not really be copied.
+        """Encode a value so that an object which is referenced several times is written out each
+        time. The result is bytes or a `Rope`, a byte string made of shared parts, which avoids
+        really copying such objects.
 
         Without `any_depth`, a value that is nested too deeply for msgpack is unsupported, as in
         release 0.3.
@@ -478,9 +482,9 @@ class ValueCodec:
         return _LEAF if is_constant or issubclass(kind, Enum | type | FunctionType) else _OTHER
 
     def _expand(self, root: Any, done: Expansions, depth_max: float = inf) -> Piece:
-        """Return the plain encoding of a value, as bytes or as a rope. The encodings of the value
-        and of all objects in it are cached in `done`, so that a shared object is encoded only once.
-        """
+        """Encode `root` so that an object which is referenced several times is written out each
+        time. Return bytes or a `Rope`, a byte string made of shared parts. The encodings of `root`
+        and of all objects in it are cached in `done`, so that each is computed only once."""
 
         def form_of(value: Any) -> Any:
             if (kind := type(value)) is dict:

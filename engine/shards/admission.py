@@ -114,9 +114,10 @@ class ControllerStore:
         return self._machine.format_level > FIRST_LEVEL or self.registry() is not None
 
     def note_inherited_configurations(self) -> None:
-        """Remember the number of the newest configuration. If the store has no registry of
-        identities yet, the first registry will list the groups of all configurations up to that
-        number.
+        """Remember the number of the newest configuration, as the last one that groups may have
+        adopted without a check of their identity. If the controller has no registry of group
+        identities yet, it later creates one that lists the groups of all configurations up to this
+        one.
 
         Call this after a restart, an election and a change of the format level.
         """
@@ -126,11 +127,12 @@ class ControllerStore:
     # --- admission --------------------------------------------------------------------------------
 
     def admit(self, request: GetAdmission, *, leads: bool) -> Admission | commands.Command | None:
-        """Decide on a group's request for admission and for its next configuration.
+        """Decide on a group's request to be accepted as a member of this store and to get its next
+        configuration.
 
-        Return the `Admission` to send, or a transaction on the registry that must be applied before
-        the request can be answered, or None to send no answer. `leads` is True on a leader that has
-        applied all entries of earlier terms.
+        Return the `Admission` to send, or a transaction that updates the recorded group identities
+        and must be applied before the request can be answered, or None to send no answer. `leads`
+        is True on a leader that has applied all entries of earlier terms.
         """
         newest, registry = self._stored(NEWEST_CONFIGURATION), self.registry()
         if newest is not None and registry is not None:
@@ -146,8 +148,9 @@ class ControllerStore:
         return self._write(self._first_registry()) if self.admits_groups else None
 
     def _first_registry(self) -> Registry:
-        """Return the initial registry for a store that was created by a release without group
-        identities. It marks the group numbers used so far as `UNKNOWN`."""
+        """Return the initial registry of group identities for a store that was created by a release
+        without them. It has a new identity for the store, and marks each group number used so far
+        as taken by a group of unknown identity."""
         inherited = [self.configuration(number) for number in range(self._inherited + 1)]
         used = sorted({group for one in inherited if one for group in one.groups})
         return Registry(new_identity(self._random_bytes), dict.fromkeys(used, UNKNOWN))
@@ -184,8 +187,9 @@ class ControllerStore:
         self, request: GetAdmission, newest: ShardConfiguration, entry: str
     ) -> bool:
         """Return whether the requesting group is entitled to the group number that it claims.
-        `entry` is what the registry records for that number: an identity, `RESERVED` or `UNKNOWN`.
-        """
+        `entry` is what the shard controller has recorded for that number: a group's random
+        identity, `RESERVED` (handed out but not claimed yet) or `UNKNOWN` (used by a group without
+        an identity)."""
         if entry == UNKNOWN:
             return request.stage == MEMBER
         if entry != RESERVED or request.stage == MEMBER:

@@ -15,8 +15,8 @@ GROUP_MAX = (1 << 31) - 1
 def join_groups(
     now: ShardConfiguration, groups: Mapping[int, GroupEndpoints]
 ) -> ShardConfiguration:
-    """Add groups and distribute the shards evenly. A group that is there already only gets its new
-    endpoints. Raises UsageError."""
+    """Return the configuration that follows `now` when `groups` join, with the shards distributed
+    evenly. A group that has joined already only gets its new endpoints. Raises UsageError."""
     for group in groups:
         if not NO_GROUP < group <= GROUP_MAX:
             raise UsageError(f"The number of a group is 1 to {GROUP_MAX:,}, not {group}.")
@@ -64,9 +64,9 @@ def return_shards(
 def renew_group(
     now: ShardConfiguration, group: int, endpoints: GroupEndpoints
 ) -> ShardConfiguration:
-    """Return the configuration for a group that replaces a lost one. The group gets new endpoints,
-    and its shards are assigned to it anew, which ends all earlier moves to it. If the group had
-    left, it joins without shards."""
+    """Return the configuration that follows `now` when the lost group number `group` is replaced by
+    new replicas at `endpoints`. The group keeps its shards, but they count as newly assigned, which
+    ends all moves to the lost group. If the group had left, it joins again without shards."""
     number = now.number + 1
     since = [
         number if one == group else old for one, old in zip(now.owners, now.since, strict=True)
@@ -84,8 +84,8 @@ def _follow(
     now: ShardConfiguration, owners: tuple[int, ...], groups: Mapping[int, GroupEndpoints]
 ) -> ShardConfiguration:
     """Return the configuration that follows the current one, `now`, and has the given `owners` and
-    `groups`. Return `now` itself if nothing changes. For each shard that moves, `since` becomes the
-    new configuration's number."""
+    `groups`. Return `now` itself if nothing changes. Each shard whose owner changes gets the new
+    configuration's number in the field `since`, which identifies its move."""
     number = now.number + 1
     since = tuple(
         [

@@ -82,8 +82,8 @@ class ShardController(Closeable):
 
     Methods that change the configuration raise OutcomeUnknown if the change may or may not have
     been made. Repeating the call is safe, since a group joins or leaves only once. They raise
-    RefusedError if the controller has been found to be an old copy, which lacks a configuration
-    that a group has adopted.
+    RefusedError if the controller's data has been found to be outdated, because it lacks a
+    configuration that a group has adopted.
     """
 
     def __init__(self, cluster: str | Sequence[str], **options: Unpack[ClientOptions]) -> None:
@@ -145,9 +145,9 @@ class ShardController(Closeable):
         return self._registry()[0]
 
     def next_group_number(self, at_least: int = 1) -> int:
-        """Reserve a group number that has never been used, and return it. If the store has no
-        `registry` yet, the number is returned but not reserved; it is taken only when the group
-        joins."""
+        """Reserve a group number that has never been used, and return it. In a store of an earlier
+        release that has no `registry` yet, the number is returned but not reserved; it is taken
+        only when the group joins."""
         at_least = as_integer(at_least, "at_least", None)
         self._newest()  # raises NotFoundError for another store
         while True:

@@ -28,8 +28,9 @@ LOGGED_REFUSALS_MAX = 64
 
 
 class ControllerRequestHandler(KvRequestHandler):
-    """Request handler that adds the shard controller's answers to groups: admission and
-    configurations. It is the base class of `ShardRequestHandler`."""
+    """Request handler that adds the shard controller's work to a key/value replica: it checks that
+    a group belongs to the store, and sends it configurations. It is the base class of
+    `ShardRequestHandler`."""
 
     peer_message_classes = KvRequestHandler.peer_message_classes | {GetAdmission, GetConfiguration}
     log_error = staticmethod(log_error)
@@ -68,9 +69,12 @@ class ControllerRequestHandler(KvRequestHandler):
 
     @property
     def _needs_no_admission(self) -> bool:
-        """Return whether configurations may be sent to groups without checking their identity. It
-        is False on a replica of a group, and on one that has not applied its log yet and so cannot
-        know whether identities are checked."""
+        """Return whether this replica may send its configurations to any group that asks, without
+        checking that the group belongs to the store, as a shard controller does during an upgrade.
+
+        It is False on a controller that checks identities, on a replica of a group, and on a
+        replica that has not applied its log yet and so cannot know what it is.
+        """
         may_be_controller = self._is_up_to_date and not self.is_sharded
         return may_be_controller and not self._controller_store.admits_groups
 

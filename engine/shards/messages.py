@@ -60,9 +60,9 @@ class GetAdmission(Record):
 class Admission(Record):
     """The shard controller's response to `GetAdmission`, for the group with the given `identity`.
 
-    It contains either a `refusal`, or the registry of identities and the group's next
-    configuration, if one exists. A group that has been replaced gets both a refusal and the
-    registry.
+    It contains either a `refusal`, or the `registry` of the identities of the store and its groups,
+    and the group's next configuration, if one exists. A group that has been replaced gets both a
+    refusal and the registry.
     """
 
     identity: str
@@ -98,8 +98,9 @@ before 0.4 ignore it."""
 
 
 def level_flags(level: int) -> int:
-    """Return the `LEVEL_FLAGS` of all format levels up to `level`, combined. A group at that level
-    sets them when it requests a shard, and a shard at that level is sent only if they are set."""
+    """Return the bit mask with one flag for each format level (version of the data format) up to
+    `level`. A group at that level sets these bits when it requests a shard, and a shard at that
+    level is sent only if they are set."""
     return sum([flag for first, flag in LEVEL_FLAGS.items() if first <= level])
 
 
@@ -153,8 +154,9 @@ def items_checksum(items: tuple[ShardItem, ...]) -> int:
 
 @register_message(186)
 class GetTakeovers(Record):
-    """Request in which a group asks the new owner of its frozen shards whether it has stored them.
-    Each move is given as (shard, configuration number). It is answered with `TakeoverStates`."""
+    """Request in which a group that is handing shards over asks their new owner whether it has
+    stored them. Each move is given as (shard, number of the configuration that caused it). It is
+    answered with `TakeoverStates`."""
 
     moves: tuple[tuple[int, int], ...]
 
@@ -187,8 +189,9 @@ class GetShards(Record):
 
 
 class ShardFigures(Record):
-    """Shard that a group has stored. `state` is "serving", "frozen" or "arriving", and `group` the
-    other group of a move, 0 if there is none."""
+    """Shard that a group has stored. `state` is "serving", "frozen" (kept for handover to another
+    group) or "arriving" (being copied from one). `group` is the other group of a move, 0 if there
+    is none."""
 
     shard: int
     state: str

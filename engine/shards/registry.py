@@ -58,8 +58,9 @@ def new_identity(random_bytes: Callable[[int], bytes]) -> str:
 
 
 def merge_registries(first: Registry, second: Registry) -> Registry:
-    """Merge two registries of one store, keeping the more recent identity of each group. The result
-    has no conflict recorded."""
+    """Merge two records of the group identities of one store. Where they differ for a group number,
+    a real identity wins over a placeholder, and a current identity over that of a replaced group.
+    The field `conflict` of the result is empty."""
     retired = tuple(sorted({*first.retired, *second.retired}))
 
     def age(entry: str) -> tuple[bool, bool, bool]:

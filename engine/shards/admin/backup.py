@@ -226,8 +226,9 @@ class ShardCollector:
         self._write, self.missing = write, missing
 
     def add_group(self, chunks: Iterator[bytes]) -> None:
-        """Copy into the backup each missing shard that a group's snapshot serves, unless that copy
-        is older than the start of the backup. Raises DamagedData."""
+        """Copy shards from the `chunks` of a group's snapshot into the backup. A shard is copied if
+        the backup still lacks it, the group was serving it, and it is at least as new as it was
+        when the backup began. Raises DamagedData."""
         for shard, time, store in read_served_shards(chunks):
             version, raft_group, revision, _, *rest = unpack_chunk(next(store))
             # A replica that does not know yet that it no longer leads may have an old state.

@@ -59,8 +59,9 @@ def collect_records(store: Deployment) -> GroupRecords:
 
 
 def _merge(registries: Mapping[int, Registry]) -> Registry | None:
-    """Merge the groups' copies of the registry of identities; return None if there are none. Raises
-    RefusedError if they belong to different stores."""
+    """Merge the groups' copies of the registry, which records the random identities of the store
+    and of each group. Return None if there are no copies. Raises RefusedError if they belong to
+    different stores."""
     first = min(registries, default=0)
     for group, registry in registries.items():
         if registry.store != registries[first].store:
@@ -87,8 +88,9 @@ def has_leader(store: Deployment, part: int) -> bool:
 
 
 def shards_in_state(reports: Mapping[int, GroupReport], state: str) -> dict[int, int]:
-    """Return the shards that the groups report in a state ("serving", "frozen" or "arriving"), as a
-    map from each shard to a group that reports it."""
+    """Return a map from each shard that is in `state` to a group that reports it so. The states are
+    "serving", "frozen" (no longer served, and kept for handover to another group) and "arriving"
+    (being copied from another group)."""
     return {
         one.shard: group
         for group, report in reports.items()

@@ -26,8 +26,8 @@ class GroupReport(Record):
     highest term.
 
     `configuration` is the shard configuration that the group has adopted; None if it has none yet.
-    The fields after it come from `GroupDetails`, and are empty if the group runs a release without
-    group identities.
+    The remaining fields, such as the group's random identity, come from its `GroupDetails` message.
+    They are empty if it runs release 0.2, which lacks that message.
     """
 
     shards: GroupShards
@@ -40,13 +40,14 @@ class GroupReport(Record):
 
     @property
     def is_admitted(self) -> bool:
-        """Return whether the group has adopted a configuration and is not refused by the shard
-        controller."""
+        """Return whether the group has adopted a shard configuration, and reports no reason why it
+        cannot follow the shard controller, such as having been refused."""
         return self.configuration is not None and not self.refusal
 
     def is_of(self, group: int, registry: Registry | None) -> bool:
-        """Return whether this report comes from the store's real group number `group`. The sender
-        must have that number, and its identity and store must not contradict the registry."""
+        """Return whether this report really comes from group number `group` of this store, and not
+        from another group that runs at its address. The sender must have that number. Its random
+        identity and that of its store must not contradict `registry`, which records them."""
         if self.shards.group != group or registry is None:
             return self.shards.group == group
         is_foreign = self.registry is not None and self.registry.store != registry.store

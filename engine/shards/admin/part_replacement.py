@@ -191,8 +191,8 @@ class Replacement:
         """Create new replicas for each lost group or controller, and yield them by its number.
         `old_counts` has the number of replicas that each had before.
 
-        The `with` block must write and finish their first snapshots. After the block, the store
-        accepts only the new replicas.
+        The `with` block must write and finish the snapshots from which the new replicas start.
+        After the block, the store accepts only the new replicas.
         """
         store = self._store
         try:

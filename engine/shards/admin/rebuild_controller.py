@@ -118,17 +118,18 @@ def first_configurations(
 
 
 def complete_registry(records: GroupRecords, numbers: Iterable[int]) -> Registry:
-    """Return the registry of group identities for a rebuilt controller. It is the groups' copy of
-    the registry, extended by every group that has ever joined and by the group numbers in
-    `numbers`. So no group number can be given out twice."""
+    """Return the registry (the record of used group numbers and their groups' identities) for a
+    rebuilt shard controller. It is the copy that the groups have, extended by every group that has
+    ever joined and by the group numbers in `numbers`. So no group number can be given out twice."""
     used = dict.fromkeys(numbers, RESERVED) | dict.fromkeys(records.endpoints, UNKNOWN)
     known = records.registry or Registry(new_identity(os.urandom), {})
     return merge_registries(known, known._replace(groups=used))
 
 
 def _own_configuration(store: Deployment, records: GroupRecords) -> ShardConfiguration | None:
-    """Return the newest configuration of the running controller, or None if the controller is
-    empty, an old copy, or that of another store."""
+    """Return the newest configuration of the running shard controller, if that is the controller
+    which the groups in `records` should follow. Return None if it is empty, has been restored from
+    outdated data, or belongs to another store."""
     followed = records.configuration
     with store.connect_controller() as controller:
         try:
@@ -169,8 +170,9 @@ def _reconnect(
 def _check_silent(
     store: Deployment, records: GroupRecords, silent: Iterable[int], without: Collection[int]
 ) -> None:
-    """Raise an EngineError if a group without a leader (`silent`) was not named with `--without`,
-    or if `--without` names a group that the store never had."""
+    """Raise an EngineError unless each group in `silent`, which have no leader, is among those that
+    the operator has chosen to ignore (`without`). Also raise one if `without` names a group that
+    the store never had."""
     for group in without:
         if group not in records.endpoints:
             raise NotFoundError(f"The store has never had a group {group}: correct --without.")

@@ -273,17 +273,17 @@ class _Restore:
             previous = view
 
     def _is_settled(self, report: GroupReport, number: int) -> bool:
-        """Return whether a group has adopted configuration `number` or a later one, and has no
-        shard frozen for handover to a surviving group."""
+        """Return whether the group of `report` has adopted configuration `number` or a later one,
+        and is not in the middle of handing a shard over to another group that has survived."""
         frozen_for = {one.group for one in report.shards.shards if one.state == "frozen"}
         return report.shards.configuration >= number and frozen_for.isdisjoint(self._others)
 
     def _heir(
         self, shard: int, configuration: ShardConfiguration, reports: Mapping[int, GroupReport]
     ) -> int:
-        """Return which restored group should receive a lost shard. That is its owner if the owner
-        is among the lost groups, otherwise a lost group that owned it earlier, and otherwise any
-        lost group."""
+        """Return the number of the group into which a lost shard should be restored, which is one
+        of the groups being replaced. It is the shard's owner if that is among them, otherwise one
+        that owned the shard earlier, and otherwise any of them."""
         owner = configuration.owners[shard]
         history = reports[owner].owner_history[shard] if owner in reports else ()
         return next(one for one in (owner, *history, *self._lost) if one in self._lost)
@@ -331,8 +331,8 @@ def _read_source(
     file `path`. The file is the backup if `source` is `BACKUP`, and otherwise a snapshot of group
     `source`.
 
-    Raises DamagedData, or ConnectionFailed if that group turns out to serve one of these shards,
-    which were believed lost.
+    Raises DamagedData. Raises ConnectionFailed if the snapshot shows that its group serves one of
+    `shards`, since the caller has assumed that no group does.
     """
     if source == BACKUP:
         file, header = open_backup(path)

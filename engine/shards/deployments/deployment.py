@@ -68,7 +68,8 @@ class Deployment(ABC):
         reused. Return a message that says what the operator still has to do. Raises EngineError."""
 
     def on_joined(self, group: int) -> None:  # noqa: B027
-        """Record that the shard controller has added a group to the configuration."""
+        """Record in the deployment's own files, if it keeps any, that the shard controller has
+        added a group to the configuration."""
 
     def known_problem(self, part: int) -> str:
         """Return an error message with a remedy if a group or the controller is known to be

@@ -62,9 +62,10 @@ def first_state(
     holders: Mapping[int, int],
     time: Nanos,
 ) -> GroupState:
-    """Return the initial state of a new group that has adopted `configuration`. The data of the
-    shards that it serves is not included, and is written separately. `holders` maps each shard to
-    the group that serves it."""
+    """Return the initial replicated state of the new group number `group`, which has adopted
+    `configuration`. `holders` maps each shard to the group that serves it now. A shard that this
+    group owns but does not hold is marked as still to be copied. The keys of the shards are not
+    included; the caller writes them separately."""
     state = GroupState(GROUP, group, len(configuration.owners))
     state.format_level, state.time, state.configuration = CURRENT_LEVEL, time, configuration
     state.identity, state.registry = registry.identity_of(group), registry

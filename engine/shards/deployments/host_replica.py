@@ -43,9 +43,12 @@ def host_neighbours(current_file: Callable[[], ClusterFile], folder: str) -> lis
 
 
 def find_witness(current_file: Callable[[], ClusterFile], replica: HostReplica) -> Witness | None:
-    """Return the `Witness` that can tell whether a replica without data has run before, and so has
-    lost its data. Only the initial replicas of a group or controller that was created after the
-    store need one; for all others return None."""
+    """Return an object that asks the rest of the store whether this replica's group has run before.
+    If it has, a replica without data has lost its data, and is not simply new.
+
+    Only the initial replicas of a group or shard controller that was created later than the store
+    need this check. For all others, return None.
+    """
     if not replica.later:
         return None
     kind = _GroupsAsWitness if replica.group == CONTROLLER else _ControllerAsWitness
@@ -86,7 +89,8 @@ class _GroupsAsWitness(_StoreWitness):
     """Check whether a rebuilt shard controller has run before, by asking the groups.
 
     It counts as having run once a group has adopted a configuration newer than those in the
-    controller's first snapshot. Until then, starting again from that snapshot loses nothing.
+    snapshot with which the controller was created. Until then, starting again from that snapshot
+    loses nothing.
     """
 
     def has_run(self) -> bool:
@@ -102,7 +106,8 @@ class _GroupsAsWitness(_StoreWitness):
 
 
 def _first_configuration(folder: str) -> int:
-    """Return the number of the newest configuration in the first snapshot of a controller."""
+    """Return the number of the newest configuration in the snapshot with which the shard
+    controller's replica in `folder` was created."""
     machine = KvStateMachine(GROUP)
     with closing(LocalDirectory(folder)) as directory:
         snapshots = SnapshotStore(directory, GROUP)

@@ -287,7 +287,7 @@ def _prepare_group(folder: str, group: int, shard_count: int) -> None:
 
 def _record_new_folder(folder: str, part: int) -> None:
     """Wait up to `WAIT_SECONDS` until every replica of a new group or controller has written its
-    log, then record its folder in `parts.json`.
+    log, then record its folder in `parts.json`, the store's list of groups.
 
     The wait is needed because, once the folder is recorded, an empty log counts as lost data. The
     replicas may still be starting if an earlier command was interrupted.

@@ -250,9 +250,9 @@ def _has_files(path: str) -> bool:
 
 
 def _former_part(home: DirectoryIdentity | None) -> int | None:
-    """Return the group number, or `CONTROLLER`, that a folder belonged to at its last start,
-    judging by the path that it had then. Return None if that path was not inside `shards/`, as is
-    the case for group 1."""
+    """Return the group number, or `CONTROLLER`, that a folder was used for at its last start,
+    judging by the path that it had then (`home`). Return None if that path is unknown or was not
+    inside `shards/`, as is the case for group 1."""
     parent, name = os.path.split(home.path if home else "")
     if os.path.basename(parent) != "shards":
         return None
@@ -263,9 +263,10 @@ def _former_part(home: DirectoryIdentity | None) -> int | None:
 
 
 def restart_set_up(folder: str) -> bool:
-    """Mark all groups as new, so that the set-up of a store whose controller has no configuration
-    starts over. If one of them has already become a group of a sharded store, change nothing.
-    Return whether they were marked."""
+    """Reset all groups to the state `NEW` in the store's list of groups, so that an interrupted
+    set-up, which left the controller without a configuration, starts over. If one of them has
+    already been converted into a group of a sharded store, change nothing. Return whether they were
+    reset."""
     if _has_marked_group(folder):
         return False
     with edit_parts(folder) as parts:
@@ -275,11 +276,13 @@ def restart_set_up(folder: str) -> bool:
 
 
 def verify_parts(folder: str, known: Mapping[int, GroupEndpoints], configuration: int) -> bool:
-    """Complete `parts.json` from the shard controller's records: `known` has all groups that have
-    ever joined, and `configuration` is the number of the newest configuration.
+    """Add missing entries to `parts.json`, the store's list of groups, from the shard controller's
+    records: `known` has all groups that have ever joined, and `configuration` is the number of the
+    newest configuration.
 
-    Return False, and change nothing, if the controller seems to belong to another store: it is not
-    in `parts.json` itself, and knows none of the groups in the folder.
+    Return False, and change nothing, if the controller seems to belong to another store:
+    `parts.json` does not list the controller, and the controller knows none of the groups in the
+    folder.
     """
     listed = list_parts(folder)
     sockets = {group: _socket_folder(endpoints) for group, endpoints in known.items()}

@@ -90,8 +90,8 @@ class StoreStart:
         """Stop the groups and the controller that this object started; with `with_later_groups`,
         also the groups that were added since.
 
-        All are signalled at the same time, because a Redis gateway that stops may still have to
-        exchange confirmations with the other groups.
+        All are signalled at the same time, because a Redis gateway that stops may still need the
+        other groups, to confirm that popped elements have reached their clients.
         """
         for process in self.processes.values():
             process.terminate()
@@ -125,7 +125,8 @@ class StoreStart:
         ]
 
     def _unneeded(self, configuration: ShardConfiguration | None) -> list[int]:
-        """Return the groups that did not start, have left, and hold no shard."""
+        """Return the groups whose failure to start does not matter, because they have left the
+        configuration and hold no shard."""
         if configuration is None:
             return []
         others = {CONTROLLER, *configuration.groups, *local_store.unfinished_groups(self._folder)}

@@ -46,9 +46,9 @@ class Conversion:
     appends `EnableSharding` at an operator's request, or by itself if the replica was started with
     an `identity`.
 
-    A store that keeps its keys serves all shards as soon as it is converted. That would be wrong
-    for an empty store standing in for a group that has lost its data, so such a conversion needs
-    the controller's consent first.
+    A store that keeps its keys serves all shards as soon as it is converted, so it needs the shard
+    controller's consent first. Otherwise an empty store that was started in place of a group with
+    lost data would serve those shards as empty.
     """
 
     def __init__(self, identity: GroupIdentity | None, send: Send) -> None:

@@ -20,7 +20,7 @@ RETIRED = "the group was taken for lost, and a restored one has its number: stop
 
 def shard_figures(state: GroupState) -> tuple[ShardFigures, ...]:
     """Return the state, the number of keys, the size and the revision of each shard that a group
-    stores, including frozen and arriving ones."""
+    stores, including those that it is handing over or still copying from another group."""
     rows = [(shard, "serving", 0, one.machine) for shard, one in state.serving.items()]
     rows += [(shard, "frozen", one.group, one.machine) for shard, one in state.frozen.items()]
     rows += [
@@ -57,9 +57,12 @@ def known_groups(state: GroupState) -> Groups:
 def accepted_request(
     state: GroupState, message: Addressed | FetchShard | GetTakeovers
 ) -> FetchShard | GetTakeovers | None:
-    """Check the identities in a request from another group, and return the request without its
-    `Addressed` wrapper. Return None if it is meant for a different group, or if its sender does not
-    belong to this store."""
+    """Return the request in a `message` from another group if this group should answer it, and
+    otherwise None. An `Addressed` message is unwrapped.
+
+    It is not answered if its sender or receiver identity is wrong, if it lacks identities although
+    this group knows the sender to have one, or if this group has been replaced by a restored one.
+    """
     if state.is_retired:
         return None
     if isinstance(message, FetchShard):

@@ -64,8 +64,9 @@ class ShardHead(Record):
     `state`:
 
     * serving: `offset` is the shard's clock minus the group's clock.
-    * frozen: `group` is the shard's new owner.
-    * arriving: `copy`, `position` and `last_kind` record how far the shard has been copied.
+    * frozen (no longer served, and kept for handover): `group` is the shard's new owner.
+    * arriving (from another group): `copy`, `position` and `last_kind` record how far the shard has
+      been copied.
     """
 
     shard: int
@@ -84,7 +85,8 @@ class ShardHead(Record):
     @property
     def is_complete(self) -> bool:
         """Return whether this copy of a shard has all keys that the shard had at some moment. That
-        is False only for an arriving shard whose snapshot has not been received completely."""
+        is False only if the shard is being copied from another group, and its snapshot has not been
+        received completely."""
         return self.state != _ARRIVING or self.last_kind == STORE_END
 
 
@@ -222,8 +224,8 @@ def _read_shard(state: GroupState, fields: ShardHead, chunks: Iterator[bytes]) -
 
 
 def read_served_shards(chunks: Iterator[bytes]) -> Iterator[tuple[int, Nanos, Iterator[bytes]]]:
-    """Yield the number of each shard that a group serves in its snapshot, with the shard's time and
-    the chunks of its own snapshot. Raises DamagedData."""
+    """Read a group's snapshot, and yield (shard number, the shard's clock, iterator over the
+    shard's chunks) for each shard that the group was serving. Raises DamagedData."""
     for fields, time, store in read_stored_shards(chunks):
         if fields.is_served:
             yield fields.shard, time + fields.offset, store
@@ -232,8 +234,9 @@ def read_served_shards(chunks: Iterator[bytes]) -> Iterator[tuple[int, Nanos, It
 def read_stored_shards(
     chunks: Iterator[bytes],
 ) -> Iterator[tuple[ShardHead, Nanos, Iterator[bytes]]]:
-    """Yield each shard in the snapshot of a group, with the group's time and the chunks of the
-    shard's own snapshot. Raises DamagedData."""
+    """Read a group's snapshot, and yield (header, the group's clock, iterator over the shard's
+    chunks) for each shard in it. That includes shards that the group is handing over or still
+    copying. Raises DamagedData."""
     try:
         head = _read_head(next(chunks, b""))
         for chunk in chunks:
@@ -248,8 +251,8 @@ def read_stored_shards(
 
 
 def store_chunks(chunks: Iterator[bytes]) -> Iterator[bytes]:
-    """Yield chunks from a stream up to and including the next end chunk of a key/value store, that
-    is, the snapshot of one shard."""
+    """Yield the chunks of one shard's snapshot, which must come next in the iterator `chunks`. Stop
+    after the chunk that marks its end, and leave the later chunks unread."""
     for chunk in chunks:
         yield chunk
         if chunk[:1] == bytes((STORE_END,)):

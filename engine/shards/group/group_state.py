@@ -1,8 +1,8 @@
 """Replicated state of one group in a sharded store.
 
 Each shard is a `KvStateMachine` of its own, with its own revision, clock, sessions, leases and
-event history, so it can move to another group without a trace. Whether this group may carry out a
-request is decided when its entry is applied, not when it arrives.
+event history, so it can move to another group without clients noticing a change. Whether this group
+may carry out a request is decided when its entry is applied, not when it arrives.
 
 A shard that this group has stored is in one of three states:
 
@@ -14,9 +14,9 @@ A shard that this group has stored is in one of three states:
 
 At any time at most one group serves a shard. The owner copies a snapshot and the entries that
 follow it. Then the holder freezes the shard, which is an entry in its log, and hands over the last
-entries with a digest. The new owner serves the shard once its copy has the same digest. Where two
-groups hold the same shard frozen and arriving, `since`, the number of the configuration that caused
-the move, distinguishes this move from earlier and later ones.
+entries with a digest. The new owner serves the shard once its copy has the same digest. Each move
+is identified by `since`, the number of the configuration that caused it. So two groups can tell
+whether a frozen and an arriving copy belong to the same move.
 
 Time stands still for a shard while it is frozen, so leases can only last longer.
 """
@@ -102,8 +102,8 @@ class GroupState:
         self.format_level = FIRST_LEVEL
         self.identity = ""
         self.registry: Registry | None = None
-        """This group's copy of the controller's registry of identities; None until the controller
-        has admitted the group."""
+        """This group's copy of the shard controller's record of the random identities of the store
+        and of each group; None until the controller has accepted this group."""
         self.old_lock_keys: tuple[bytes, ...] | None = None
         """Keys of the locks that were taken before the store was sharded
         (`engine.shards.group.old_locks`); None until they are known for all shards."""
@@ -146,7 +146,8 @@ class GroupState:
         return self.registry is not None and self.identity in self.registry.retired
 
     def identity_of(self, group: int) -> str:
-        """Return the identity of a group, or "" if it is unknown here."""
+        """Return the random ID that tells the real group number `group` from any other that is
+        started under that number, or "" if this group does not know it."""
         return "" if self.registry is None else self.registry.identity_of(group)
 
     def new_machine(self, shard: int) -> KvStateMachine:
@@ -208,7 +209,8 @@ class GroupState:
             self._on_shard_changed(shard, served)
 
     def next_deadline(self) -> Nanos | None:
-        """Return the time at which the next lease ends: see `KvStateMachine.next_deadline`."""
+        """Return the time at which the next lease in any shard that this group serves expires; None
+        if there is none."""
         return min(self._deadlines.values()) if self._deadlines else None
 
     # --- moves ------------------------------------------------------------------------------------
@@ -242,9 +244,9 @@ class GroupState:
                     self._resume(command.shard, frozen.machine)
 
     def _record_identities(self, command: RecordIdentities) -> None:
-        """Store the group's own identity, and merge the command's registry into the group's copy.
-        If the registry shows that this group has been replaced, stop serving all shards
-        permanently."""
+        """Store the random identity of this group unless it has one, and merge the identities of
+        all groups that `command` lists into those known here. If they show that this group has been
+        replaced by a restored one, stop serving all shards permanently."""
         self.identity = self.identity or command.identity
         if command.registry is not None:
             self.registry = merge_registries(self.registry or command.registry, command.registry)
@@ -354,8 +356,9 @@ class GroupState:
         self.frozen[shard] = FrozenShard(served.machine, group, since)
 
     def _resume(self, shard: int, machine: KvStateMachine) -> None:
-        """Serve a frozen shard again because its handover was abandoned. If another group owns the
-        shard, this group serves it until that group takes it over."""
+        """Start again to serve a shard that this group had stopped serving for a handover, because
+        the handover was abandoned. If the configuration assigns the shard to another group, this
+        group serves it until that group takes it over."""
         since = self.received.get(shard, 0)
         if self.configuration.owners[shard] == self.group:
             since = self.configuration.since[shard]
@@ -393,8 +396,9 @@ class GroupState:
         return answer
 
     def _set_clocks(self, served: ServedShard) -> None:
-        """Set a shard's time and `read_clock` from those of the group, before a read. The caller
-        must reset `read_clock` afterwards."""
+        """Bring a shard's clocks up to date with the group's before a read, so that the read sees
+        which keys have expired. The caller must set the shard's `read_clock` back to None
+        afterwards."""
         served.machine.time = self.time + served.offset  # it may be behind without requests
         served.machine.read_clock = self.read_clock
 
@@ -477,8 +481,8 @@ def shard_limits(limits: Limits, shard_count: int) -> Limits:
 
 def split_store(store: KvStateMachine, command: EnableSharding) -> GroupState | None:
     """Divide an unsharded store into shards, and return the state of the group that it becomes.
-    Return None if that is impossible: a store that has keys can only become the first group, which
-    holds all shards.
+    Return None if the number of shards is invalid, or if the store has data but `command` does not
+    make it the first group, which holds all shards.
 
     `store` must not be used afterwards. Its client sessions are copied to every shard, since a
     session does not record which keys it has used.

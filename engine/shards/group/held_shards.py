@@ -49,8 +49,8 @@ class FrozenShard:
 
 class ArrivingShard:
     """Shard that this group is copying from another group, because configuration `since` assigned
-    it here. `copy` identifies the transfer, and `position` is the number of its items that have
-    been loaded."""
+    it here. `copy` identifies the transfer, and `position` is the number of snapshot chunks and log
+    entries that have been loaded from it."""
 
     __slots__ = ("copy", "loader", "machine", "position", "since")
 

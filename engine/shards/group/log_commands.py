@@ -58,8 +58,9 @@ class AdoptConfiguration(Record):
 
 @register_message(192)
 class LoadShard(Record):
-    """Log command that loads the next items of a shard arriving from another group. `copy`
-    identifies the transfer, and `position` is the index of the first item in it.
+    """Log command that loads the next items (snapshot chunks and log entries) of a shard that is
+    being copied from another group. `copy` identifies the transfer, and `position` is the index of
+    the first item in it.
 
     Only the last command of a transfer has a `digest`, the checksum of the shard. If the loaded
     shard matches it, this group starts to serve the shard.
@@ -86,8 +87,8 @@ class FreezeShard(Record):
 
 @register_message(194)
 class ResumeShard(Record):
-    """Log command that makes this group serve a frozen shard again, because the group for which it
-    was frozen will never take it over."""
+    """Log command that makes this group serve a shard again after it had stopped doing so for a
+    handover, because the intended new owner will never take it over."""
 
     time: int
     shard: int
@@ -96,7 +97,8 @@ class ResumeShard(Record):
 
 @register_message(195)
 class DeleteShard(Record):
-    """Log command that deletes a frozen shard, once its new owner has stored it durably."""
+    """Log command that deletes this group's copy of a shard that it has handed over, once the new
+    owner has stored the shard durably."""
 
     time: int
     shard: int
@@ -105,8 +107,9 @@ class DeleteShard(Record):
 
 @register_message(203)
 class RecordIdentities(Record):
-    """Log command that sets the group's identity, unless it has one, and merges `registry` into the
-    group's copy of the registry. It needs format level 2."""
+    """Log command that sets the group's random identity, unless it has one, and merges `registry`,
+    the identities of the store and of all its groups, into those that the group knows. It needs
+    format level 2."""
 
     time: int
     identity: str

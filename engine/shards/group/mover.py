@@ -54,8 +54,8 @@ RETRY_INTERVAL: Nanos = SECOND // 50
 """
 RESPONSE_TIMEOUT: Nanos = SECOND // 5
 DOUBLINGS_MAX = 3
-"""Maximal number of times that `RESPONSE_TIMEOUT` is doubled after unanswered requests for a
-shard."""
+"""Maximal number of times that the timeout for fetching a part of a shard from another group
+(`RESPONSE_TIMEOUT`) is doubled after unanswered requests."""
 FETCHES_MAX = 4
 """Maximal number of shards that a group fetches from other groups at the same time."""
 PART_BYTES = 1 << 17
@@ -73,12 +73,14 @@ LOADS_MAX = 4
 this number, the leader stops requesting further parts."""
 OVERRUNS_MAX = 8
 """Number of times that a shard's transfer may fall behind the clients' writes to that shard. After
-that, the shard is frozen early, since the copy would otherwise never catch up."""
+that, the group stops serving the shard for the rest of the transfer, since the copy would otherwise
+never catch up."""
 COPY_TIMEOUT: Nanos = 10 * SECOND
 """Time after which an outgoing shard transfer is dropped if the receiver requests no further
 part."""
 MOVES_MAX = 1024
-"""Maximum number of moves in one `GetTakeovers`."""
+"""Maximum number of shard moves about which one `GetTakeovers` request asks the new owner whether
+it has stored the shard."""
 
 
 class ShardFetch:
@@ -118,8 +120,9 @@ class ShardFetch:
         """Number of parts of the shard that have been received, but not yet committed and
         applied."""
         self.ahead: tuple[int, int] | None = None
-        """Transfer number and position from which to request the next part, while earlier parts are
-        still being applied. None if the next request must wait for their result."""
+        """(Transfer ID, number of items received) with which to request the next part of the shard,
+        before the parts already received have been applied. None if the next request must wait
+        until they are."""
 
     @property
     def must_wait(self) -> bool:
@@ -218,7 +221,8 @@ class ShardMover:
     # --- commands ---------------------------------------------------------------------------------
 
     def _propose(self, command: LogCommand) -> None:
-        """Propose a command unless one of the same kind is in flight for the shard."""
+        """Queue a sharding command for the group's log, unless one of the same class for the same
+        shard has been proposed and not applied yet."""
         key = _command_key(command)
         if key not in self._in_flight:
             self._in_flight.add(key)
@@ -232,9 +236,9 @@ class ShardMover:
             self._wake_now()
 
     def _end_load(self, command: LoadShard, pause: Nanos) -> None:
-        """Record that a `LoadShard` command was applied or refused. If it did not advance the
-        arriving shard, the parts fetched after it are useless too, so fetching resumes from the
-        stored position after `pause`."""
+        """Record that `command`, which loads one received part of a shard, was applied or refused.
+        If the part was not added to this group's copy of the shard, the parts fetched after it are
+        useless too. Fetching then resumes after `pause`, from the end of what has been stored."""
         fetch, arriving = self._fetches.get(command.shard), self._state.arriving.get(command.shard)
         if fetch is None or fetch.since != command.since or not fetch.loads:
             return
@@ -391,8 +395,9 @@ class ShardMover:
     # --- shards that other groups take over -------------------------------------------------------
 
     def _on_fetch(self, link: Link, request: FetchShard) -> None:
-        """Answer another group's request for the next part of a shard. The last part is sent only
-        once this group has frozen the shard."""
+        """Answer another group's request for the next part of a shard, or refuse it, for example if
+        this group does not hold the shard. The last part is sent only once this group has stopped
+        serving the shard."""
         state, shard = self._state, request.shard
         receiver = request.group, request.since
         frozen, served = state.frozen.get(shard), state.serving.get(shard)
@@ -425,7 +430,11 @@ class ShardMover:
 
     def _send_part(self, link: Link, request: FetchShard, machine: KvStateMachine) -> None:
         """Send the next part of a shard to its new owner. A repeated request gets the previous part
-        again. A request for any other position restarts the transfer from the beginning."""
+        again. A request for any other position restarts the transfer from the beginning.
+
+        If only the last part is left, or the transfer cannot catch up with the clients' writes,
+        first propose to stop serving the shard, and answer once that is applied.
+        """
         shard, position = request.shard, (request.copy, request.position)
         copy = self._copies.get(shard)
         if (
@@ -485,7 +494,8 @@ class ShardMover:
     # --- frozen shards ----------------------------------------------------------------------------
 
     def _check_takeovers(self) -> None:
-        """Ask the new owners of frozen shards whether they have stored them."""
+        """For each shard that this group has stopped serving for a handover, ask the new owner
+        whether it has stored the shard, so that the copy here can be deleted."""
         if not self._state.frozen or self._now < self._check_at:
             return
         self._check_at = self._now + POLL_INTERVAL

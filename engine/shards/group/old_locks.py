@@ -26,8 +26,9 @@ KEYS_MAX = 256
 """Maximal length of the list of lock keys from before the store was sharded. While there are more
 such keys, no list is recorded, and clients search all shards instead."""
 INTERVAL_MIN, INTERVAL_MAX = SECOND // 20, 5 * SECOND
-"""Shortest and longest interval at which groups exchange their old lock keys. The interval doubles
-after each exchange, and a new configuration or connection resets it."""
+"""Shortest and longest interval at which groups exchange the keys of locks that were taken before
+the store was sharded. The interval doubles after each exchange, and a new configuration or
+connection resets it."""
 _TAGGED = re.compile(rb"[^{]*\{[^}]+\}")
 
 
@@ -56,13 +57,15 @@ class OldLockSearch:
         self._interval = INTERVAL_MIN
 
     def hurry(self) -> None:
-        """Exchange the old lock keys with the other groups at once, and reset the interval. Called
-        after a new configuration or connection."""
+        """Make the groups' next exchange of the keys of locks that were taken before the store was
+        sharded happen at once, and reset the interval between exchanges. Called after a new
+        configuration or connection."""
         self.due_at, self._interval = 0, INTERVAL_MIN
 
     def step(self, now: Nanos) -> list[RecordOldLocks]:
-        """Ask the other groups for their old lock keys. If the list is known for all shards and has
-        changed, return the command that records it in the log."""
+        """Ask the other groups for the keys of their locks that were taken before the store was
+        sharded. If the list of such keys is known for all shards and has changed, return the
+        command that records it in the log; otherwise return an empty list."""
         state = self._state
         if state.old_lock_keys == ():
             self.due_at = NEVER
@@ -81,8 +84,8 @@ class OldLockSearch:
         return [RecordOldLocks(0, keys)] if is_complete and keys != state.old_lock_keys else []
 
     def on_message(self, link: Link, message: OldLocks) -> None:
-        """Merge the old lock keys that a replica of another group has sent. If the message is a
-        request, reply with the keys known here."""
+        """Take in the keys, sent by a replica of another group, of locks that were taken before the
+        store was sharded. If the message is a request, reply with the keys known here."""
         if message.store != self._store:
             return
         for shard, keys in message.keys.items():
@@ -98,8 +101,9 @@ class OldLockSearch:
         return "" if self._state.registry is None else self._state.registry.store
 
     def _message(self, *, is_request: bool) -> OldLocks:
-        """Update the known old lock keys from this group's own shards, and return a message that
-        lists them."""
+        """Search this group's shards for the keys of locks that were taken before the store was
+        sharded, and return a message that lists them, together with those known from other groups.
+        """
         state, known = self._state, self._known
         if (recorded := state.old_lock_keys) is not None:
             count = state.shard_count

@@ -252,8 +252,9 @@ class ShardRequestHandler(ControllerRequestHandler):
         return ControllerRequestHandler._answer(self, counter, frames, answers)
 
     def _refuse(self, link: Link, numbers: Sequence[int]) -> None:
-        """Refuse requests and watches of shards that this group does not serve, and those of
-        clients that do not know that the store is sharded."""
+        """Refuse a client's requests with these `numbers`, each of which encodes a shard that this
+        group does not serve, and name the group that probably does. A number without a valid shard
+        is rejected with the reason that the store is sharded."""
         assert self.group_state is not None
         state, node_id = self.group_state, self.replica.raft.node_id
         by_holder: dict[int, list[int]] = {}
@@ -363,9 +364,10 @@ class ShardRequestHandler(ControllerRequestHandler):
             self._mover.on_applied(command)
 
     def _count_copy(self, state: GroupState, shard: int, *, has_grown: bool) -> None:
-        """Report the bytes of a shard copied from another group to the code that schedules
-        snapshots, so that the copy itself does not trigger a snapshot. They are subtracted again
-        when the group drops the shard."""
+        """Tell the code that schedules snapshots how many bytes of a shard have been copied from
+        another group, so that this growth alone does not trigger a snapshot. `has_grown` is True if
+        a part was just loaded. The bytes are subtracted again once the group no longer stores the
+        shard."""
         held = state.arriving.get(shard) or state.serving.get(shard) or state.frozen.get(shard)
         if held is None:
             self.replica.taker.add_copied_bytes(-self._copied_sizes.pop(shard, 0))
@@ -449,7 +451,7 @@ class ShardRequestHandler(ControllerRequestHandler):
         A dropped part is requested again, like a lost one.
 
         The final part and the log entries that follow the shard's snapshot are always accepted,
-        since the sender may have frozen the shard by then.
+        since the sender may have stopped serving the shard by then.
         """
         has_snapshot = any(time == SNAPSHOT_CHUNK for time, _ in part.items)
         return (

@@ -33,13 +33,15 @@ class ShardCopy:
         """(Transfer number, position) that the receiver is expected to request next. `last_request`
         is the pair that it requested last."""
         self.waiting: tuple[Link, FetchShard] | None = None
-        """Request for the last part of the shard. It is answered once the shard has been frozen."""
+        """The new owner's request for the last part of the shard, with its connection; None if
+        there is none. It is answered once this group has stopped serving the shard."""
         self.used_at: Nanos = 0
         self.overruns = 0
         """Number of times that clients wrote more than `CATCH_UP_BYTES_MAX` to the shard between
         two parts, which is faster than the transfer can follow."""
         self._backlog = 0
-        """Number of log entries in `tap` that were still unsent after the last part."""
+        """Number of the shard's recent log entries that were still unsent after the last part of
+        the transfer."""
         self._unsent: list[ShardItem] = []
         self._chunks: Iterator[bytes] | None = machine.export_chunks()
 
@@ -47,8 +49,9 @@ class ShardCopy:
         """Collect about `size` bytes of snapshot chunks and log entries for the next part, and
         return whether nothing else is left to send.
 
-        Once the snapshot has been sent, the part is enlarged by twice the bytes written since the
-        previous part, so that the transfer catches up.
+        Once the snapshot has been sent, the part is enlarged by twice the bytes that clients have
+        written since the previous part, up to `CATCH_UP_BYTES_MAX`, so that the transfer catches
+        up.
         """
         if self._chunks is None:
             written = sum(map(item_bytes, self.tap[self._backlog :]))

@@ -39,8 +39,9 @@ class ShardWatchers:
         self._active.add(shard)
 
     def get_status(self, link: Link, number: int) -> tuple[int, int]:
-        """Return the status of a client's watches in the shard that `number` names: see
-        `Watchers.get_status`."""
+        """Return how many watches the client at `link` has in one shard, and the sum of their
+        checksums, by which it detects lost watches. `number` is the number of the client's request,
+        which encodes the shard."""
         shard = shard_in(number)
         if shard not in self._by_shard:
             return 0, 0
