@@ -47,8 +47,8 @@ def as_integer(
 
 
 def as_seconds(value: Any, name: str) -> float:
-    """Convert a duration argument, a number of any type or a `timedelta`, to seconds as a float. It
-    may be negative or infinite, but not NaN."""
+    """Convert a duration argument, a number of any type or a `timedelta`, to seconds as a float.
+    The duration may be negative or infinite, but not NaN."""
     try:
         # `float` would parse text, and take NumPy's timedelta64 of any unit for seconds.
         is_number = not isinstance(value, str | bytes) and hasattr(value, "__float__")

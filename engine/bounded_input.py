@@ -49,7 +49,8 @@ def read_limited(
 
 
 def _size_of(file: BinaryIO) -> int:
-    """Return the size of a regular file, and otherwise 0."""
+    """Return the size of `file` in bytes if it is a regular file, and 0 if it is something else,
+    such as a pipe."""
     try:
         return os.fstat(file.fileno()).st_size if file.seekable() else 0
     except OSError:

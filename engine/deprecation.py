@@ -30,8 +30,8 @@ def warn_renamed(old: str, new: str) -> None:
 
 
 def renames(path: str) -> dict[str, str]:
-    """Return a dict from old to new names for one key of `RENAMED`, which names a module, class or
-    function."""
+    """Return a dict from each old name to its new name, for the module, class or function at
+    `path`, such as `module:Class`. It is empty if the table `RENAMED` has no such key."""
     return dict(pair.split("=") for pair in RENAMED.get(path, "").split())
 
 
@@ -166,8 +166,8 @@ def _add_members(cls: Any, names: dict[str, str]) -> None:
 
 
 def _translate(callee: str, given: dict[str, Any], names: dict[str, str], level: int) -> Any:
-    """Rename the old keyword arguments in `given`, with a warning for each, and return the dict.
-    `level` is the `stacklevel` for the warnings."""
+    """Replace the old names among the keyword arguments `given` by their new ones from `names`, and
+    return the dict. Each replacement issues a warning, with `level` as its `stacklevel`."""
     for old in names.keys() & given.keys():
         import warnings
 

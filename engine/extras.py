@@ -1,4 +1,5 @@
-"""Optional packages, and the command that installs them beside this copy of engine."""
+"""Optional dependencies of engine, and the shell command that installs them into the Python
+environment in which engine runs."""
 
 from __future__ import annotations
 
@@ -26,11 +27,9 @@ PACKAGES = {
     "remote": ("fsspec[http]>=2025.10", "s3fs>=2025.10"),
     "spark": ("pyspark>=3.5,<5", "pyarrow>=15", "pandas>=2.2,<3"),
 }
-"""The requirements of each extra in pyproject.toml that users may need.
-
-Error messages advise installing these packages directly and not the extra, since a package index
-may have another project with the name engine.
-"""
+"""The packages that each optional feature (an extra in pyproject.toml) needs. Error messages advise
+installing these packages by name, and not as `engine[EXTRA]`, since a package index may have
+another project with the name engine."""
 
 
 def install_command(*requirements: str) -> str:

@@ -78,7 +78,8 @@ def _fill(pieces: list[str], width: int, margin: int, indent: int) -> list[str]:
 
 
 def _piece_end(words: list[str], start: int) -> int:
-    """Return the index after the words that must stay together with `words[start]`."""
+    """Return the index just past the words that must stay on one line with `words[start]`, such as
+    the rest of a quoted command."""
     if not words[start]:
         return start + 1
     if start and words[start - 1] == COMMAND_FOLLOWS:

@@ -54,7 +54,8 @@ _MOVES = {
 
 
 def _moved_modules() -> dict[str, str]:
-    """Expand `_MOVES` into the new path of each moved module, by its old path."""
+    """Return a dict from the old import path of each moved module to its new one, built from the
+    compact table `_MOVES`."""
     moved = {}
     for (old_package, new_package), words in _MOVES.items():
         for word in words.split():
@@ -64,7 +65,8 @@ def _moved_modules() -> dict[str, str]:
 
 
 MOVED = _moved_modules()
-"""Modules that have another path today. The old one imports and runs the same module."""
+"""New import path of each module that has moved, by its old path. Importing or running the old path
+gives the same module."""
 
 MODULES = {
     "engine.backup": "engine.labs.primary_backup",
@@ -92,7 +94,8 @@ MODULES = {
     "engine.testing.simulations.backup": "engine.testing.simulations.primary_backup",
     "engine.views": "engine.labs.views",
 }
-"""Modules that no longer exist, and the module that has most of their names."""
+"""For each module of an earlier release that no longer exists, the module that now has most of its
+names."""
 
 _CALL = (
     "ask=send_request ask_at=retry_at handed_over=maybe_executed linked=on_link_change "
@@ -283,7 +286,8 @@ RENAMED = {
     f"{_SIMULATOR}.cluster:Process.__init__": "machine=core",
     f"{_SIMULATOR}.cluster:Process.write": "group=writes",
 }
-"""Pairs `old=new`. The key tells what they are:
+"""Names that have changed since an earlier release. Each value lists pairs `old=new`, and the form
+of its key says what kind of names they are:
 
 * `module`: names in that module, which may be one of `MODULES`;
 * `module:Class`: members of a class, and for a record also the keywords of its constructor;

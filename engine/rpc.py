@@ -63,10 +63,12 @@ class RetryingCall(Generic[Answer]):
         raise NotImplementedError
 
     def on_link_change(self, now: Nanos, link: Link, up: bool) -> None:
-        """Handle that a server connected or disconnected."""
+        """Handle a change of the connection to a server: it was opened if `up` is true, and
+        otherwise closed."""
 
     def timeout_text(self) -> str:
-        """Return the start of a timeout's error message, which names the silent server."""
+        """Return the first words of the error message for a timeout, which say which server has not
+        answered."""
         raise NotImplementedError
 
     def send(self, address: str, message: object, *, read_only: bool = False) -> None:

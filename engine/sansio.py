@@ -56,8 +56,8 @@ def to_nanos(seconds: float, name: str = "timeout") -> Nanos:
 
 
 POLL_FRAMES_MAX = 4096
-"""Maximum number of frames per loop iteration: enough to batch, few enough to take less than 10
-ms."""
+"""Maximum number of network messages that one iteration of the event loop reads: enough to batch,
+few enough to take less than 10 ms."""
 POLL_BYTES_MAX = 16 << 20
 
 
@@ -126,7 +126,7 @@ class JobFinished(Record):
 
 class LinkChanged(Record):
     """A peer connected or disconnected. This is a hint: it may be late, wrong or missing. Messages
-    sent before a peer connected are lost, so the core should repeat them now."""
+    sent before a peer connected are lost, so the protocol logic should send them again now."""
 
     link: Link
     up: bool
@@ -208,15 +208,17 @@ class ApplyRange(Record):
 
 
 class ReadState(Record):
-    """A confirmed read: it can be executed once all entries up to `last` are applied."""
+    """Read request for which the leader has confirmed its leadership (Raft's ReadIndex). It can be
+    executed once all log entries up to `last` are applied."""
 
     context: int
     last: int
 
 
 class Ready(Record):
-    """The actions that a core asks for after a step, to be carried out in the order of the fields.
-    `sends_after_sync` are sent only once all writes so far are durable."""
+    """The actions that a service's protocol logic (its core) requests after handling events, to be
+    carried out in the order of the fields. `sends_after_sync` are sent only once all writes so far
+    are durable."""
 
     writes: tuple[Write, ...] = ()
     sends: tuple[Send, ...] = ()
@@ -226,8 +228,8 @@ class Ready(Record):
     applies: tuple[ApplyRange, ...] = ()
     reads: tuple[ReadState, ...] = ()
     results: tuple[object, ...] = ()
-    """Results of operations that the server loop itself, and not a peer, has requested from its
-    core."""
+    """Results of operations that the server loop itself, and not a peer, has requested from the
+    protocol logic, such as a proposal to Raft."""
 
 
 def only_sends(sends: tuple[Send, ...], wake_at: Nanos | None) -> Ready:
@@ -249,7 +251,8 @@ class Environment(Protocol):
     def now(self) -> Nanos: ...
 
     def poll(self, frames: int, size: int) -> list[Event]:
-        """Return all events that have arrived, up to these limits; never blocks."""
+        """Return the events that have arrived, without blocking. `frames` and `size` limit how many
+        messages and about how many bytes are read."""
 
     def send(self, sends: Iterable[Send]) -> None:
         """Send messages without blocking: a message for a full connection is lost."""

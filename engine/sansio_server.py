@@ -28,8 +28,9 @@ observers: list[Callable[[Server], None]] = []
 
 
 class Server:
-    """Event loop body of a service: one core and its environment. Subclasses add what their service
-    needs."""
+    """Event loop body of a service. It passes events from the environment (network, disk and clock)
+    to the core (the protocol logic), and carries out the actions that the core returns. Subclasses
+    add what their service needs."""
 
     def __init__(self, core: Core, environment: Environment) -> None:
         self.core = core
@@ -49,8 +50,9 @@ class Server:
         return self.iterate(self.environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX))
 
     def iterate(self, events: list[Event]) -> Nanos | None:
-        """Step the core with these events and carry out its actions. Return the time at which to
-        run again if no event arrives before, or None."""
+        """Pass these events to the protocol logic, and carry out the writes, sends and other
+        actions that it returns. Return the time at which to run again if no event arrives before,
+        or None."""
         environment = self.environment
         events = self.filter_events(events)
         self._mark("drained")
@@ -84,7 +86,8 @@ class Server:
             self.environment.crash_point(crash_point)
 
     def _release_sends(self, ticket: int) -> None:
-        """Send the messages that have waited for the writes up to this ticket."""
+        """Send the messages that were held back until the groups of writes up to number `ticket`
+        were durable."""
         while self._held_sends and self._held_sends[0][0] <= ticket:
             self.environment.send(self._held_sends.pop(0)[1])
 

@@ -45,9 +45,9 @@ if TYPE_CHECKING:
 
 
 class RestartCommands(Record):
-    """Functions that build the two command lines with which a replica restarts during an upgrade.
-    The command of `check` tests that the installed code can start. That of `start` runs the replica
-    again, at the addresses that it has announced."""
+    """Pair of functions that build the command lines for restarting a replica during an upgrade.
+    `check` returns a command that only tests whether the installed code can start. `start` returns
+    the command that runs the replica again, at the addresses that it has announced."""
 
     check: Callable[[], Sequence[str]]
     start: Callable[[Mapping[str, object]], Sequence[str]]

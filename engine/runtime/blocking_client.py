@@ -93,7 +93,7 @@ class CallRunner:
         return None if self._timeout is None else to_nanos(self._timeout)
 
     def now(self) -> Nanos:
-        """Return the current time of the environment."""
+        """Return the time of the monotonic clock, in nanoseconds."""
         return self._environment.now()
 
     def run(self, call: RetryingCall[Answer]) -> Answer:
@@ -133,8 +133,8 @@ class CallRunner:
     def run_until(
         self, core: Pending, done: Callable[[], bool], seconds: float | None = None
     ) -> bool:
-        """Run loop iterations until `done` returns True. Return False if that takes longer than
-        `seconds`."""
+        """Run the event loop for the protocol logic `core` until `done()` is true, and return True.
+        Return False if that takes longer than `seconds`."""
         server, environment = Server(core, self._environment), self._environment
         deadline = None if seconds is None else environment.now() + to_nanos(seconds)
         while not done():
@@ -157,10 +157,9 @@ class CallRunner:
 def connection_error(
     environment: SocketEnvironment, contacted: Set[str], *, maybe_executed: bool
 ) -> EngineError | None:
-    """Return the error to raise if every contacted server has refused the connection, else None.
-
-    The error is OutcomeUnknown if an earlier attempt of the call may have been executed.
-    """
+    """Return the error to raise if a call has contacted servers and all of them have refused the
+    connection; otherwise None. With `maybe_executed`, an earlier attempt of the call may have been
+    executed, and the error is OutcomeUnknown."""
     if not contacted or not contacted <= environment.connection_errors.keys():
         return None
     error = environment.connection_errors[min(contacted)]

@@ -53,8 +53,8 @@ class DurableEnvironment(SocketEnvironment):
         """True if the latest write has been passed to the log file and its fsync has been
         requested."""
         self._marks: deque[tuple[int, int]] = deque()
-        """For each write that is not durable yet, its ticket and the log position that an fsync
-        must reach to make it durable."""
+        """For each batch of writes that is not durable yet, its number and the log position that an
+        fsync must reach to make it durable."""
         self._fsync_thread = FsyncThread()
         self.fsync_durations = DurationHistogram()
         """Histogram of the durations of the log's fsyncs. If several finish between two polls, only
@@ -96,7 +96,8 @@ class DurableEnvironment(SocketEnvironment):
         return age
 
     def write(self, writes: Sequence[Write]) -> int:
-        """Append one batch of records to the log, and return the ticket that `Synced` will report.
+        """Append one batch of records to the log, and return the batch's number (ticket), which a
+        `Synced` event reports once the batch is durable.
 
         The file write and the fsync start only in the next `send` or `wait`. Messages that do not
         depend on the batch thus leave first, and travel while the disk works.

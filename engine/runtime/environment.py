@@ -28,8 +28,8 @@ IDLE_TIMEOUT: Nanos = 60 * SECOND
 CHECK_INTERVAL: Nanos = SECOND
 """Interval between checks for idle peers and of the listeners' sockets."""
 DEFERRED_WAIT_MS = 2
-"""Longest time that `wait` blocks after `defer_wakeup`, and so the longest delay of the input that
-it ignores meanwhile."""
+"""Longest time that the event loop sleeps while it ignores input that is not urgent (see
+`defer_wakeup`), and so the longest delay of that input."""
 
 _first = itemgetter(0)
 
@@ -136,8 +136,9 @@ class SocketEnvironment:
         return events
 
     def needs_poll(self, dialer: ReconnectingDialer) -> bool:
-        """Return whether `dialer.poll` must be called: the latest `poll` of this environment found
-        input for the dialer, or the dialer's timer is due."""
+        """Return whether the outgoing connection `dialer` has work, so that its `poll` must be
+        called. That is so if this environment's latest `poll` found input for it, or if its timer
+        is due."""
         sources = dialer.pollables()
         for source in self._polled:
             if source in sources:

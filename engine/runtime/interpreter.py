@@ -146,7 +146,9 @@ class Interpreter:
 
 
 def enter(function: str, inherited: list[int], arguments: tuple[Any, ...]) -> None:
-    """Call `function` in the process that `Interpreter` has started."""
+    """Entry point of a new Python process that `Interpreter` has started. It restores the
+    environment variables, keeps the `inherited` descriptors from being passed on to further
+    programs, then imports `function` by name and calls it with `arguments`."""
     _restore_environment()
     for descriptor in inherited:
         os.set_inheritable(descriptor, False)

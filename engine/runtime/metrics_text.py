@@ -37,8 +37,9 @@ class MetricsText:
     def add_histograms(
         self, name: str, description: str, rows: Iterable[tuple[Labels, Mapping[str, int]]]
     ) -> None:
-        """Add the histogram metric `NAME_seconds`. Each row has labels and the named integers of a
-        replica's status; rows whose status lacks this histogram are skipped."""
+        """Add the histogram metric `NAME_seconds`, with one histogram per row. A row is a pair of
+        labels and a replica's status figures, a dict with counts such as `NAME_to_250us`. Rows
+        whose figures lack this histogram are skipped."""
         metric, lines = f"{name}_seconds", []
         for labels, figures in rows:
             if histogram := DurationHistogram.from_figures(name, figures):

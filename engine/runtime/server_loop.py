@@ -23,9 +23,10 @@ GC_PAUSE_MAX: Nanos = 8_000_000
 """Longest expected pause for which a full garbage collection runs without delay. A server with up
 to 100,000 watches stays below it.
 
-A longer collection is postponed until the objects added since the last one would take
-`GC_GROWTH_FACTOR` times as long as that one did. This is safe because most objects of a server are
-freed by reference counting, and Python still collects young objects as usual.
+A collection that would take longer is postponed until so many objects have been added that
+collecting them alone would take `GC_GROWTH_FACTOR` times as long as the previous collection did.
+This is safe because most objects of a server are freed by reference counting, and Python still
+collects young objects as usual.
 """
 GC_GROWTH_FACTOR = 8
 MIDDLE_COLLECTIONS, ADDED_NANOS = 10, 4_000_000
@@ -83,7 +84,9 @@ class WaitableEnvironment(Environment, Protocol):
 
 
 def new_incarnation() -> int:
-    """Return a number greater than that of any earlier process on this machine since it booted."""
+    """Return a number that identifies this run of a server, so that peers can tell a restarted
+    process from its predecessor. It is greater than that of any earlier process on this machine
+    since it booted."""
     return monotonic_ns()
 
 

@@ -270,8 +270,8 @@ def wait_until_stopped(pid: int) -> None:
 
 
 def adopt_orphans() -> None:
-    """Become the parent of descendants whose own parent ends. macOS cannot do that: see
-    `unadopted_descendants`."""
+    """Make this process the parent of any descendant whose own parent ends. macOS cannot do that:
+    see `unadopted_descendants`."""
     if IS_LINUX:
         import ctypes
 
@@ -279,12 +279,10 @@ def adopt_orphans() -> None:
 
 
 def unadopted_descendants() -> list[int]:
-    """Return the pids that the caller must clean up itself because `adopt_orphans` does not work on
-    this system.
-
-    On Linux the list is empty. On macOS it has the running descendants of this process, and the
-    other members of the session that this process leads.
-    """
+    """Return the pids of descendants that the caller must end itself, because this system cannot
+    make it the parent of orphaned processes. On Linux, which can, the list is empty. On macOS it
+    has the running descendants of this process, and the other members of the session that this
+    process leads."""
     if IS_LINUX:
         return []
     import psutil
@@ -466,10 +464,9 @@ def thread_states(pid: int) -> dict[tuple[int, ...], bytes]:
 
 
 def waits_for_a_thread(thread: int) -> bool | None:
-    """Return whether a sleeping thread can be woken only by another thread or process, not by a
-    timer or a device. Return None if that is unknown.
-
-    That is the case if it waits for a child process, for a pipe, or for a lock without a timeout.
+    """Return whether the sleeping thread with this ID can be woken only by another thread or
+    process, not by a timer or a device. The result is True if it waits for a child process, for a
+    pipe, or for a lock without a timeout, and None if the kernel does not show what it waits for.
     """
     function = _read(f"/proc/{thread}/wchan")
     if function in (b"", b"0"):  # also while a thread that has just fallen asleep is in a run queue
@@ -624,8 +621,9 @@ def _used(folder: str, statistics: dict[str, int]) -> int:
 
 
 def _cgroups(root: str, controller: str) -> Iterator[str]:
-    """Yield the folders of this process's cgroup and its ancestors, in each hierarchy that may
-    hold `controller`: on hybrid systems that is v1 for some controllers and v2 for others."""
+    """Yield the folders of this process's cgroup and its ancestors, in which limits of
+    `controller`, such as "memory" or "cpu", may be set. Both cgroups v1 and v2 are searched, since
+    a system may use v1 for some controllers and v2 for others."""
     own = {}
     for line in _text(f"{root}/proc/self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)

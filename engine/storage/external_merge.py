@@ -33,7 +33,8 @@ def plan_merge(count: int, width: int) -> list[tuple[int, int]]:
     once. Return index ranges [start, end); the segments of each range become one.
 
     A range with a single segment is not rewritten, so the pass rewrites no more than necessary. If
-    one pass is not enough (`count` > `width` squared), all ranges have `width` segments.
+    one pass is not enough (`count` > `width` squared), every range but possibly the last has
+    `width` segments.
     """
     assert width >= 2, width
     ranges: list[tuple[int, int]] = []

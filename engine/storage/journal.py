@@ -181,9 +181,9 @@ def _recover(path: str, data: bytes, salt: int) -> tuple[list[object], int]:
 
 
 def _later_records(data: bytes, invalid: int, salt: int) -> Iterator[tuple[int, int, int]]:
-    """Yield (start, sequence, durable) for each valid record after the invalid one at the offset
-    `invalid`. The search goes byte by byte, because the invalid record's length cannot be trusted.
-    """
+    """Find the valid records after the invalid one at the offset `invalid`. For each, yield its
+    offset, its sequence number, and the offset up to which the journal was durable when it was
+    written. The search goes byte by byte, because the invalid record's length cannot be trusted."""
     start = invalid + 1
     while start < len(data) - RECORD.size:
         if record := _verify(data, start, salt):
@@ -195,8 +195,9 @@ def _later_records(data: bytes, invalid: int, salt: int) -> Iterator[tuple[int, 
 
 
 def _verify(data: bytes, start: int, salt: int) -> tuple[int, int, int] | None:
-    """Check the record at the offset `start`. Return its sequence number, its field `durable` and
-    the offset of its end, or None if it is invalid."""
+    """Check the record at the offset `start`. Return its sequence number, the offset up to which
+    the journal was durable when it was written, and the offset of its end, or None if it is
+    invalid."""
     if start + RECORD.size >= len(data):
         return None
     length, sequence, durable, crc = RECORD.unpack_from(data, start)

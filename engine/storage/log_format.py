@@ -145,9 +145,10 @@ class RecordColumns(Record):
     """Verified records of a log segment, stored as one array for each field.
 
     `offsets` are within the segment. `kinds` has two bytes for each record: the kind of the record
-    and the kind of its entry. `runs` lists the records that begin a run, that is, all but the
-    entries that directly follow the previous entry of the same group. `configs` lists the CONFIG
-    entries. `end` is the offset at which the last record ends, and `previous` is that record's CRC.
+    and the kind of its entry. `runs` lists the records that begin a run. A run is either a series
+    of consecutive entries of one group, or a single record of another kind. `configs` lists the
+    CONFIG entries. `end` is the offset at which the last record ends, and `previous` is that
+    record's CRC.
     """
 
     kinds: bytes
@@ -167,11 +168,10 @@ class RecordColumns(Record):
 def scan(
     data: bytes, start: int, header: SegmentHeader, previous: int, origin: int = 0
 ) -> RecordColumns:
-    """Parse records from the offset `start` of `data`, up to the first one that does not verify or
-    does not continue the CRC chain from `previous`.
-
-    `data` begins at the offset `origin` of its segment. Offsets in the result refer to `data`.
-    """
+    """Parse the log records in `data` from the offset `start` on. Stop at the first one whose
+    checksum is wrong, or that does not name the checksum of the record before it (`previous`, for
+    the first). `data` begins at the offset `origin` of its segment file. Offsets in the result
+    refer to `data`."""
     seed, position = crc_seed(header.salt), make_position(header.number, origin)
     return _to_columns(kernel.scan(data, start, seed, position, previous))
 

@@ -72,10 +72,12 @@ class GroupIndex:
         self.configs: list[tuple[int, bytes]] = []
         self.missing_until: LogEnd | None = None
         self.reset_at = 0
-        """Position of the record that reset the group's log; 0 if there is none."""
+        """Log position of the record that last discarded all of this group's entries, because a
+        snapshot that they depended on was lost; 0 if there is none."""
         self.pins: deque[tuple[int, int]] = deque()
-        """Pairs (position, oldest needed) that protect segments from removal. Once the log is
-        durable up to `position`, the group needs no entry before the position `oldest needed`."""
+        """Pairs of log positions (position, oldest needed) that delay the removal of segment files.
+        Once the log is durable up to `position`, the group needs no entry before `oldest needed`.
+        """
 
     @property
     def first(self) -> int:
@@ -98,8 +100,9 @@ class GroupIndex:
         return self.known_after.last > self.base.last
 
     def replace(self, first: int, columns: EntryColumns, configs: list[tuple[int, bytes]]) -> None:
-        """Replace the index data of the entries from `first` on by `columns`. `configs` has (index,
-        body) of the configuration entries among the new ones."""
+        """Replace what this index knows about the entries from `first` on by the log positions,
+        sizes and terms in `columns`. `configs` has (index, body) of the membership changes among
+        the new entries."""
         keep = first - self.known_after.last - 1
         if not 0 <= keep <= len(self.terms):
             self._drop_entries_up_to(LogEnd(0, first - 1))
@@ -158,8 +161,9 @@ class GroupIndex:
         self._drop_entries_up_to(LogEnd(base.term, base.last))
 
     def load_state(self, term: int, vote: int, end: LogEnd) -> None:
-        """Apply a hard-state record during recovery: set term and vote. If the record names another
-        `end` of the log than the index has, the known entries are dropped."""
+        """Apply a record of Raft's term and vote during recovery. The record also says where the
+        group's log ended when it was written (`end`). If the entries read so far end elsewhere,
+        they are dropped from this index."""
         self.term, self.vote = term, vote
         if end != self.end:
             self._drop_entries_up_to(end)
@@ -216,7 +220,8 @@ class GroupIndex:
     # --- records in segments ---------------------------------------------------------------------
 
     def head_bytes(self) -> int:
-        """Return the number of bytes that `write_segment_head` writes."""
+        """Return the size in bytes of this group's records with which every segment file begins,
+        such as its snapshot marker and its term and vote."""
         lost = HEAD_BYTES if self.missing_until is not None else 0
         return self.base_bytes() + STATE_BYTES + lost
 
@@ -263,8 +268,9 @@ class GroupIndex:
     # --- needed segments -------------------------------------------------------------------------
 
     def pin(self, position: int) -> None:
-        """Note that, once the log is durable up to `position`, this group needs nothing before its
-        current first entry. Older segments stay protected until then."""
+        """Allow the segment files before this group's current first entry to be removed, but only
+        once the log is durable up to `position`. Until then, a crash could undo the write that made
+        them unnecessary."""
         oldest = self.positions[0] if self.positions else NO_POSITION
         if not self.pins or self.pins[-1][1] != oldest:
             self.pins.append((position, oldest))

@@ -35,11 +35,12 @@ COPIED_BYTES_MAX = 256 << 20
 
 
 def choose_continuation(recovery: Recovery, free_bytes: int) -> tuple[int, int]:
-    """Choose the point from which the segment written at start-up continues the log. Return
-    (position, CRC of the record before it).
+    """Decide how much of the existing log to keep in place at start-up. The entries after that
+    point are copied into the new segment file. Return the point as (log position, CRC of the record
+    before it).
 
-    It is the end of the durable log, or an earlier point if it pays to copy the last segments'
-    entries and remove those segments.
+    It is normally the end of the records that are known to be durable. It is earlier if the last
+    segments are mostly empty, so that copying their entries and removing them saves enough space.
     """
     best = durable, _ = recovery.durable_end()
     if recovery.is_damaged:
@@ -61,8 +62,8 @@ def choose_continuation(recovery: Recovery, free_bytes: int) -> tuple[int, int]:
 
 
 def _oldest_replaceable(recovery: Recovery, durable: int) -> int:
-    """Return the number of the oldest segment whose entries may be copied into the new segment at
-    start-up."""
+    """Return the number of the oldest segment file that start-up may compact, by copying its
+    entries into the new segment and removing it."""
     last, groups = segment_of(durable), recovery.groups.values()
     if lost := [group for group in groups if group.missing_until is not None]:
         # Segments with damaged or discarded entries stay, for an operator who wants their content.
@@ -72,8 +73,9 @@ def _oldest_replaceable(recovery: Recovery, durable: int) -> int:
 
 
 def replaced_segments(recovery: Recovery, position: int) -> list[Segment]:
-    """Return the segments that are obsolete once a new, durable segment continues the log from
-    `position`."""
+    """Return the segment files that can be removed after start-up has written a new, durable
+    segment with copies of all entries from the log position `position` on. None is removed if
+    recovery has found damage."""
     if recovery.is_damaged:
         return []
     live = live_segments(recovery.segments)
@@ -87,11 +89,14 @@ def replaced_segments(recovery: Recovery, position: int) -> list[Segment]:
 def write_opening_records(
     segment: Segment, groups: Sequence[GroupIndex], segments: Segments
 ) -> RecordBatch:
-    """Fill the segment that is created at start-up: write its headers, the whole state of each
-    group, and copies of the entries after the position from which it continues the log.
+    """Fill the new segment file that the log starts with each time it is opened. Write its headers
+    and, for each Raft group, its snapshot marker, its term and vote, and copies of its latest
+    entries. Those are the entries at or after the log position `segment.header.continues`, where
+    the new segment replaces the old ones.
 
-    Return the last batch of records, whose watermark declares all earlier ones durable. Raises
-    DamagedData, OSError.
+    Return the last batch of records, after which the caller appends. That batch declares all
+    earlier records durable, so the caller must sync the file before giving it its final name.
+    Raises DamagedData, OSError.
     """
     assert segment.header is not None
     file, continues = segment.file, segment.header.continues

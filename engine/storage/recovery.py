@@ -90,15 +90,16 @@ class Recovery:
         self.groups: dict[int, GroupIndex] = {}
         self.findings: list[Finding] = []
         self.end = self.chain = 0
-        """End of the live records, and the CRC of the last one."""
+        """Log position at which the valid records end, and the CRC of the last of them."""
         self.durable = 0
-        """Live records before this position are known to be durable."""
+        """Log position before which the recovered records are known to be durable."""
         self._recent: list[tuple[int, RecordColumns]] = []
         """The most recently replayed chunks of records, which may not be durable. Each is paired
         with the position at which it begins."""
         self._unconfirmed: set[int] = set()
-        """Groups for which a snapshot marker has closed a gap in the log, and no hard-state record
-        has followed yet to confirm the entries after that marker."""
+        """Groups whose log had missing entries until a snapshot marker covered them. Their entries
+        after that marker are not trusted until a later record of the group's term and vote confirms
+        where its log ends."""
         self._begin = (0, 0)
         self.segments = segments
         live = live_segments(segments)
@@ -220,8 +221,9 @@ class Recovery:
     # --- damaged or torn end ---------------------------------------------------------------------
 
     def _classify_tail(self, live: list[LiveSegment]) -> None:
-        """Examine the records after the point where reading stopped. Report damage if one of them
-        proves that this point was durable, and otherwise a torn batch."""
+        """Decide why the log could not be read further, by examining the valid records after that
+        point. If one of them says that this point was already durable, report damage. Otherwise
+        report an incomplete write that was never acknowledged, if there is one."""
         watermark = 0
         tail: list[tuple[RecordColumns, bytes]] = []
         for live_segment in live:
@@ -297,7 +299,8 @@ def _check_records(segment: Segment, columns: RecordColumns, origin: int) -> Non
 
 
 def _body(columns: RecordColumns, at: int, data: bytes) -> bytes:
-    """Return the body of the record with this index in the columns."""
+    """Return the body of record number `at` among the parsed records `columns`, cut out of `data`,
+    the bytes from which they were parsed."""
     begin = columns.offsets[at] + HEAD_BYTES
     return data[begin : begin + columns.sizes[at]]
 

@@ -134,7 +134,8 @@ hurry because no spare is ready."""
 FIRST_SPARE: int = 4 << 20
 SPARE_MIN: int = 2 << 20
 FREE_SPACE_SHARE = 16
-"""A spare segment larger than `SPARE_MIN` may take at most 1/16 of the disk's free space."""
+"""A preallocated log file larger than `SPARE_MIN` may take at most 1/16 of this log's share of the
+disk's free space."""
 
 
 def opening_segment_size(size: int, segment_bytes: int, more: int) -> int:
@@ -147,8 +148,10 @@ def opening_segment_size(size: int, segment_bytes: int, more: int) -> int:
 
 
 def rewrite(file: File, begin: int, end: int) -> None:
-    """Rewrite a segment in place, which needs no disk space: write the bytes from `begin` to `end`
-    again, erase what follows them, and write the second header again. Raises OSError."""
+    """Prepare a segment file for further appends without using more disk space. Write its bytes
+    from `begin` to `end` again, so that the next sync certainly makes them durable. Overwrite the
+    rest with zeros, except the copy of the header at the end of the file, which is written again
+    too. Raises OSError."""
     last = file.size() - HEADER_BYTES
     for offset in range(begin, end, len(ZEROS)):
         file.write(offset, [file.read(offset, min(len(ZEROS), end - offset))])
@@ -184,8 +187,8 @@ class SegmentPool:
     segments of the log."""
 
     def __init__(self, directory: Directory, settings: WalConfig) -> None:
-        """Put all spare files in the directory into the pool; `sort_out` later removes the
-        unsuitable ones. Raises OSError."""
+        """Put all preallocated log files (spares) in the directory into the pool; `sort_out` later
+        removes those that are not worth keeping. Raises OSError."""
         self.directory, self._size_max = directory, settings.segment_bytes
         self.size = min(FIRST_SPARE, self._size_max)
         """Size in bytes of the next spare file to create."""
@@ -199,7 +202,8 @@ class SegmentPool:
         """(name, size) of the spare files that are ready, in the order in which they will be
         used."""
         self.unsynced: set[str] = set()
-        """Names of the spares that became ready since the last call of `open_unsynced`."""
+        """Names of the preallocated files that have become ready for use, but that no sync of the
+        log has covered yet."""
         self._syncing: dict[str, tuple[int, File]] = {}
         """The open spare files that a sync in progress covers: name -> (log position that this sync
         makes durable, file)."""
@@ -211,11 +215,12 @@ class SegmentPool:
                 self._next = max(self._next, int(name.removeprefix(SPARE)) + 1)
 
     def _add_leftover(self, name: str) -> None:
-        """Add a spare file that an earlier process left to the pool, after erasing its headers.
+        """Add a preallocated log file that an earlier process has left to the pool, after erasing
+        its headers.
 
-        After a power loss it may have the header of a segment whose number is used again. If the
-        file were renamed to that number, the header would become valid, and would cut the log off
-        at an old position.
+        After a power loss, the file may still have the header of a segment whose number will be
+        used again. If the file were renamed to that number, the header would become valid, and
+        would cut the log off at an old position.
         """
         with closing(self.directory.open(name)) as file:
             erase_headers(file)
@@ -229,10 +234,9 @@ class SegmentPool:
         self._add_leftover(name)
 
     def sort_out(self) -> None:
-        """Remove the spare files of an earlier process that a new log would not have created.
-
-        Do not call it on a full disk, where they may hold the last space for votes. Raises OSError.
-        """
+        """Go through the preallocated log files that an earlier process has left, and remove those
+        that the pool does not want, because of their size or their number. Do not call it on a full
+        disk, where they may hold the last space for recording Raft votes. Raises OSError."""
         found, self.ready = self.ready, []
         for spare in found:
             self._adopt(*spare)
@@ -256,8 +260,8 @@ class SegmentPool:
 
     @property
     def missing(self) -> int:
-        """Return how many spare files must still be created. Files smaller than the current `size`,
-        which were created in a hurry, do not count."""
+        """Return how many more log files must be preallocated for the pool to reach its `target`
+        number. Files smaller than the size that is currently wanted do not count."""
         return self.target - sum(size >= self.size for _, size in self.ready)
 
     def free_bytes(self, head: int) -> int:
@@ -291,8 +295,7 @@ class SegmentPool:
 
     @property
     def is_syncing(self) -> bool:
-        """Return whether a spare file that `open_unsynced` returned is still open, waiting for its
-        sync."""
+        """Return whether a newly preallocated file is still open, waiting for its sync."""
         return bool(self._syncing)
 
     def close_synced(self, durable: int) -> None:
@@ -358,11 +361,9 @@ class SegmentPool:
         return self._filling
 
     def shrink(self, needed: int) -> None:
-        """Remove spare files to free disk space, but keep room for `needed` bytes of records.
-
-        If `needed` is 0, all are replaced by one small spare, which lets the log be opened on a
-        full disk. Raises OSError.
-        """
+        """Remove preallocated log files to free disk space, but keep room for `needed` bytes of
+        records. If `needed` is 0, all are replaced by one small file, which lets the log be opened
+        on a full disk. Raises OSError."""
         kept = [spare for spare in self.ready if 0 < needed <= record_capacity(spare[1])][:1]
         if needed and not kept:
             kept = self.ready  # only together do they hold that much

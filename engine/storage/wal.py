@@ -94,13 +94,12 @@ class WriteAheadLog:
         self._end = end
         self._durable = end
         self._written_watermark = 0
-        """The watermark in the last record written: the position up to which that record declares
-        the log durable."""
+        """Log position up to which the last record written declares the log durable."""
         self._last_groups: tuple[int, ...] = ()
         """Groups that the last batch wrote to."""
         self._state_groups: tuple[int, ...] = ()
-        """The groups that the last two batches wrote to. The last batch ends with the hard state of
-        each of them."""
+        """Raft groups that the last two batches of records wrote to. The last batch ends with a
+        record of each one's term and vote."""
         self._reserve = min(RESERVE_MAX, settings.segment_bytes // 4)
         self._reserved_bytes = 0
         """Size that the last call of `reserve` granted; the next append uses it."""
@@ -167,8 +166,8 @@ class WriteAheadLog:
         self.recovered = {group.number: group.to_recovered_log() for group in groups}
 
     def _opening_bytes(self, position: int) -> int:
-        """Return the size of the initial records of a new segment that continues the log from
-        `position`, including the entries that it must copy."""
+        """Return the size of the records with which start-up must fill a new segment file: the
+        state of each Raft group, and copies of all entries from the log position `position` on."""
         entries = sum([group.bytes_from(position) for group in self._groups.values()])
         return entries + self._head_bytes() + STATE_BYTES * len(self._groups)
 
@@ -201,8 +200,10 @@ class WriteAheadLog:
     def _write_opening_segment(
         self, number: int, file: File, total: int, position: int, chain: int
     ) -> None:
-        """Turn the preallocated file `OPENING`, of `total` bytes, into the active segment, which
-        continues the log from `position`. It is durable on return."""
+        """Turn the preallocated `file`, of `total` bytes, into segment number `number`, to which
+        the log appends after start-up. It gets copies of the entries from the log position
+        `position` on; `chain` is the CRC of the record before that position. The segment is durable
+        on return."""
         header = SegmentHeader(number, self._salts(), position, chain)
         segment = Segment(self._directory, number, header, total)
         self._activate(segment, file)
@@ -242,12 +243,9 @@ class WriteAheadLog:
         return self._end
 
     def _continue_group(self, write: LogWrite) -> bool:
-        """Try to append `write` by the fast path of `_append_batch`, and return whether that was
-        possible.
-
-        The fast path handles the most common write: entries for the only group that the last
-        batches wrote to, when they fit in the active segment.
-        """
+        """Try to append `write` by a shortcut, and return whether that was possible. The shortcut
+        handles the most common write: new entries that fit into the current segment file, for the
+        only Raft group that the last two batches wrote to."""
         if type(write) is not Append or self._deferred_write or self._failed:
             return False
         number, first, entries = write
@@ -291,11 +289,10 @@ class WriteAheadLog:
             self._deferred_write = None
 
     def reset_group(self, number: int, missing_until: LogEnd) -> None:
-        """Empty the log of a group, because a snapshot that it needs is lost.
-
-        `missing_until` is the end that the group's log is known to have reached. The reset is
-        durable after the next sync. Raises OSError.
-        """
+        """Discard all entries of Raft group `number`, because a snapshot that they depend on is
+        lost. `missing_until` is the term and index that the group's log is known to have reached;
+        its entries count as missing until it gets there again. The change is durable after the next
+        sync. Raises OSError."""
         base = SnapshotMarker(number, 0, 0, b"")
         group = self._groups[number]
         with self._lock:
@@ -326,8 +323,8 @@ class WriteAheadLog:
     def _add_batch(
         self, batch: RecordBatch, groups: tuple[int, ...], state_groups: tuple[int, ...]
     ) -> None:
-        """Append a batch from `_new_batch` to the active segment. `groups` are the groups that it
-        writes to, and `state_groups` those whose hard states end it."""
+        """Append a filled batch of records to the current segment file. `groups` are the Raft
+        groups that it writes to, and `state_groups` those whose term and vote it ends with."""
         self._add_records(batch)
         self._last_groups, self._state_groups = groups, state_groups
         for number in groups:
@@ -402,8 +399,10 @@ class WriteAheadLog:
         return True
 
     def _provide_segment(self, size: int, plain: bool, rest: int) -> None:
-        """Make room when the active segment is nearly full: create a spare file if needed, and
-        switch to it if the next `size` bytes do not fit. Raises DiskFull."""
+        """Make room for `size` bytes of records when the current segment file is nearly full.
+        `rest` is the space that would remain after them; if it is negative, switch to a new
+        segment. With `plain`, for ordinary commands, also keep the space for Raft votes free.
+        Raises DiskFull."""
         self._pool.ensure_space(self._head_bytes(), size, rest, self._reserve if plain else 0)
         if rest < 0:
             spare = self._pool.take(self._head_bytes() + size)
@@ -411,8 +410,8 @@ class WriteAheadLog:
             self._rotate(*spare, self._head_bytes())
 
     def _rotate(self, name: str, file: File, size: int, head: int) -> None:
-        """Make a spare file the active segment. Its initial records are written together with its
-        first batch.
+        """Make the preallocated file `name` the segment to which the log appends. The `head` bytes
+        of records with which every segment begins are written only with the next batch.
 
         The two copies of its header need no sync of their own, because recovery ignores a segment
         without a valid header.
@@ -460,7 +459,8 @@ class WriteAheadLog:
         return mark
 
     def _sync_files(self, files: Sequence[File], *, names: bool) -> None:
-        """Sync files, and with `names` the directory. After an OSError the log is unusable."""
+        """Sync `files`, and also the log's directory if `names` is true. After an OSError the log
+        is unusable."""
         try:
             for file in files:
                 file.sync()
@@ -498,8 +498,8 @@ class WriteAheadLog:
 
     @property
     def has_unwritten_watermark(self) -> bool:
-        """Return whether the durable position has advanced beyond the last watermark, which is the
-        durable position that is recorded in the log itself."""
+        """Return whether more of the log is durable than its own records say, so that
+        `write_watermark` has something to record."""
         return self._durable > self._written_watermark
 
     def write_watermark(self) -> None:

@@ -28,12 +28,12 @@ class Descriptor(Record):
 
     @property
     def is_read_file(self) -> bool:
-        """Return whether it is a regular file that is only read."""
+        """Return whether this descriptor is a regular file that is open only for reading."""
         return stat.S_ISREG(self.mode) and self.flags & os.O_ACCMODE == os.O_RDONLY
 
     @property
     def is_written_file(self) -> bool:
-        """Return whether it is a regular file that is open for writing."""
+        """Return whether this descriptor is a regular file that is open for writing."""
         return stat.S_ISREG(self.mode) and not self.is_read_file
 
     @property
@@ -50,7 +50,8 @@ class Descriptor(Record):
         return stat.S_ISCHR(self.mode) or stat.S_ISDIR(self.mode)
 
     def position(self) -> int:
-        """Return the position in a regular file; 0 if it has none, or is closed by now."""
+        """Return this descriptor's current file offset; 0 if it has none, like a pipe, or has been
+        closed."""
         try:
             return os.lseek(self.number, 0, os.SEEK_CUR)
         except OSError:

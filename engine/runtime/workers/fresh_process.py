@@ -135,8 +135,8 @@ def _shared_supervisor(modules: tuple[str, ...]) -> Supervisor:
 
 
 def _forget_zygotes() -> None:
-    """Drop the connections to the zygotes in a forked child of this program. The zygotes keep
-    serving the parent."""
+    """In a forked child of this program, drop the inherited connections to the zygotes, the helper
+    processes that fork each `FreshProcess`. They keep serving the parent."""
     global _lock
     _lock = allocate_lock()
     for supervisor in _shared:

@@ -34,7 +34,8 @@ class Launch(Record):
     title: str
 
     def run(self, descriptors: Sequence[int]) -> None:
-        """Call the target in the new process, with its descriptors as further arguments."""
+        """In the new process, call the entry function `target(node, address, arguments)`, with
+        `descriptors` appended to `arguments`."""
         target = import_function(self.target)
         gc.enable()
         child_setup.run_target(target, self.node, self.address, (*self.arguments, *descriptors))
@@ -71,14 +72,15 @@ class Starter(Protocol):
         """Request the exit code of a process that has exited; `ChildExited` follows."""
 
     def events(self) -> list[ChildStarted | ChildExited] | None:
-        """Return the new events without blocking, or None if the process behind this starter has
-        died."""
+        """Return the starts and exits of child processes since the last call, without blocking.
+        Return None if the helper process that forks them (the zygote) has died."""
 
     def filenos(self) -> tuple[int, ...]:
         """Return descriptors that become readable when there may be events."""
 
     def disconnect(self) -> None:
-        """Close this process's ends of all channels, and leave the processes running."""
+        """Close this process's ends of the pipes and sockets to its child processes, and leave
+        those running."""
 
     def close(self) -> None:
         """Release the starter's resources. The caller must have killed all its processes before."""

@@ -37,7 +37,8 @@ _EXITING = 0x4
 
 
 def can_list_threads() -> bool:
-    """Return whether /proc lists this process's threads, which `missed_thread` needs."""
+    """Return whether /proc lists this process's threads, which is needed to check whether a fork is
+    safe."""
     return os.path.isdir("/proc/self/task")
 
 
@@ -73,8 +74,9 @@ def _module_of(thread: Any) -> str:
 
 
 def _missed_among(threads: set[int], memory: MemoryMap) -> str:
-    """Describe the first of these native threads that makes a fork unsafe, or return "". `_BUSY` is
-    returned only if running threads are the only obstacle."""
+    """Describe the first of these native threads that makes a fork unsafe, because the child might
+    need it; "" if there is none. A running thread cannot be examined. If only such threads are in
+    doubt, return `_BUSY`, so that the caller can try again."""
     result = ""
     for thread in sorted(threads):
         try:

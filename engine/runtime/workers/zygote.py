@@ -43,8 +43,9 @@ _INHERITED = (b"Umask", b"Uid", b"Gid", b"Groups", b"Cpus_allowed", b"CapEff", b
 
 
 def inherited_state() -> list[object]:
-    """Return the settings that a zygote inherits from this process and passes on to its children,
-    such as the process group, the priority and the resource limits."""
+    """Return the settings of this process that its descendants inherit, such as the process group,
+    the priority and the resource limits. Comparing two results shows whether a zygote (a process
+    that forks workers) has outdated settings."""
     inherited: list[object] = [os.getpgid(0), os.getpriority(os.PRIO_PROCESS, 0)]
     with suppress(OSError), open("/proc/self/status", "rb") as status:
         inherited += [line for line in status if line.startswith(_INHERITED)]
@@ -143,7 +144,8 @@ class ZygoteStarter:
         self._send()
 
     def _send(self) -> None:
-        """Send as many requests as the channel accepts. The rest follows once an answer arrives."""
+        """Send the queued requests to the zygote process, as many as its socket takes without
+        blocking. The rest is sent when the zygote next answers."""
         while self._unsent:
             packet, descriptors = self._unsent[0]
             rights = socket.SOL_SOCKET, socket.SCM_RIGHTS, array("i", descriptors)

@@ -27,7 +27,8 @@ def run_zygote(channel: int, pipe: int, parent: int | None, modules: tuple[str, 
 
 
 class Zygote:
-    """Forks workers, which watch `pipe` for the end of the main process."""
+    """Main loop of the zygote, the process that forks workers on request. The workers inherit
+    `pipe`, which becomes readable when the main process has ended."""
 
     def __init__(self, channel: socket.socket, pipe: int) -> None:
         self._channel, self._pipe = channel, pipe
@@ -48,7 +49,8 @@ class Zygote:
         os._exit(0)
 
     def _serve_request(self) -> bool:
-        """Wait for a request and carry it out; return False at the end of the channel."""
+        """Wait for the main process's next request to start or reap a worker, and carry it out.
+        Return False if the main process has closed the connection."""
         try:
             packet, descriptors, _, _ = socket.recv_fds(self._channel, PACKET_MAX, DESCRIPTORS_MAX)
         except ConnectionResetError:
