@@ -17,7 +17,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import IN_CI, eventually, is_running
+from support import IN_CI, ci_or_full, eventually, is_running
 
 PACKAGES = ("pyspark", "py4j", "pyarrow", "pandas", "numpy", "dateutil", "pytz", "tzdata", "six")
 """Packages that PySpark needs for Arrow."""
@@ -27,6 +27,18 @@ JVM_FLAGS = (
     "-XX:MetaspaceSize=256m -XX:+UnlockDiagnosticVMOptions -XX:-BytecodeVerificationRemote"
 )
 """For short-lived JVMs: these flags save more than half of the processor time of their start."""
+FREEZE_SURVIVORS = """
+import gc, sys
+
+def freeze(phase, info):
+    if phase == "stop" and info["generation"] == 2:
+        gc.freeze()
+
+if "pyspark.daemon" in sys.orig_argv:
+    gc.callbacks.append(freeze)
+"""
+"""Spark's Python workers collect garbage after each task, which takes longer than a small task.
+With this code, a collection skips the objects that survived an earlier one, such as all modules."""
 OPEN_MODULES = [
     f"--add-opens=java.base/{name}=ALL-UNNAMED"
     for name in ("java.nio", "sun.nio.ch", "java.lang", "java.lang.invoke", "java.util")
@@ -54,6 +66,9 @@ def make_python(folder: Path, packages=PACKAGES + POLARS) -> Path:
         for path in (source, source.with_suffix(".libs")):
             if path.exists():
                 (site / path.name).symlink_to(path)
+    if ci_or_full(ci=True, full=False):
+        (site / "freeze_survivors.py").write_text(FREEZE_SURVIVORS)
+        (site / "freeze_survivors.pth").write_text("import freeze_survivors")
     return folder / "bin" / "python"
 
 

@@ -22,10 +22,14 @@ from mapreduce.loading import portable
 from mapreduce.orders import JOBS, files_of, write_orders
 from mapreduce.spark import notebook_cells
 from mapreduce.spark.spark_cluster import SparkCluster
+from mapreduce.text.sample_documents import counts_of, one_of_each, wiki, wiki_page, write
 from s3_server import s3_server
 from support import ci_or_full, engine, engine_command, eventually, in_soak, run
 
+from engine.mapreduce import client, count
 from engine.mapreduce import run as run_job
+from engine.mapreduce.request import Request
+from engine.mapreduce.spark.session import shared_session
 
 pytestmark = pytest.mark.processes
 
@@ -49,9 +53,11 @@ def bucket(s3, tmp_path, monkeypatch):
 
 @contextmanager
 def started(folders, *, is_old):
+    """Yield a running cluster. In CI it has one executor at a time, since each session starts
+    Python on every executor; the cluster of `test_spark.py` always has two."""
     cluster = SparkCluster(folders.mktemp("cluster"), has_extras=True, is_old=is_old)
     try:
-        cluster.start(workers=2)
+        cluster.start(workers=ci_or_full(1, 2))
         yield cluster
     finally:
         cluster.close()
@@ -374,6 +380,45 @@ def files_below(folder):
     return [path for path in Path(folder).rglob("*") if path.is_file()]
 
 
+# --- executors with the extra `text` -------------------------------------------------------------
+
+
+def compare_documents(address):
+    """Check that executors extract the words of documents as a local run does."""
+    pages = (wiki_page(str(n), "[[a|page]] " * 100, space=n % 2) for n in range(400))
+    others = {
+        "large.xml": wiki(*pages),
+        "cut.pdf": "%PDF-1.4",
+        "a.rtf": r"{\rtf1",
+        "a.md": "[a](b)",
+    }
+    write(one_of_each() | others)
+    request = Request("wordcount", ("in",), "local", reducers=2, options=(("extract", "yes"),))
+    here = client.run(request._replace(workers=2))
+    there = client.run(request._replace(out="spark", on=address))
+    assert files_of("spark") == files_of("local")
+    assert (there.words, there.warnings) == (20_029, here.warnings)
+    assert there.notes["named_documents"] == here.notes["named_documents"]
+    assert counts_of(there) == counts_of(here)
+    assert counts_of(there)["MediaWiki skipped"] == 200
+
+
+def compare_word_forms(address, **forms):
+    """Check that executors count French prose with stems or lemmas as a local run does."""
+    Path("prose").mkdir(exist_ok=True)
+    Path("prose/a.txt").write_text("L’eau bout, les _eaux_ d'ici")
+    Path("prose/b.txt").write_text("eaux d’ici")
+    options = {"language": "fr", "lower": True, "ngram": "1-2", "stop_words": "french", **forms}
+    there = count("prose", arrow=True, on=address, reducers=1, **options)
+    assert there == count("prose", arrow=True, **options)
+    assert there.to_pylist()[0] | {"per_million": 0} == {
+        "word": "eau", "count": 3, "documents": 2, "per_million": 0,
+    }  # fmt: skip
+
+
+# --- a classic session ---------------------------------------------------------------------------
+
+
 class TestClassic:
     @pytest.fixture(scope="class", params=ci_or_full(["3.5"], ["3.5", "4"]))
     @classmethod
@@ -439,6 +484,7 @@ class TestConnect:
         assert ran.err.count("spark.executor.memoryOverhead=1152m") == 1
         assert not objects_of(s3, bucket, "scratch")
 
+    @in_soak
     def test_from_s3_to_s3_with_a_killed_executor(self, cluster, s3, bucket):
         run_with_a_killed_executor(cluster, s3, bucket, [sys.executable], "--on", cluster.connect)
 
@@ -463,14 +509,14 @@ class TestConnect:
     def test_traffic_of_the_driver_does_not_grow_with_the_data(self, cluster, s3, bucket, form):
         """The files of this job get different columns, so some are written a second time."""
         totals = []
-        for count in (8_000, 160_000):
-            write_orders(Path(), count)
+        for rows in (8_000, 160_000):
+            write_orders(Path(), rows)
             s3.upload_file("orders.csv", bucket, "orders.csv")
             words = (
                 f"{JOBS}:Large",
                 f"s3://{bucket}/orders.csv",
                 "--out",
-                f"s3://{bucket}/{count}",
+                f"s3://{bucket}/{rows}",
             )
             flags = ("--on", cluster.connect, "--reducers", 2, "--format", form)
             with counting_proxy(os.environ["AWS_ENDPOINT_URL"]) as (url, sizes):
@@ -478,7 +524,7 @@ class TestConnect:
                 ran = engine("mr", "run", *words, *flags, env=environment)
             assert ran.code == 0, ran.err
             totals.append(sum(sizes))
-        found = objects_of(s3, bucket, str(count))
+        found = objects_of(s3, bucket, str(rows))
         assert_as_local(found, *words[:2], output_format=form)
         assert totals[1] - totals[0] < 300_000 < max(map(len, found.values()))
 
@@ -515,3 +561,9 @@ class TestConnect:
         assert (ran.code, ran.err.count("\n")) == (1, 1), ran.err
         assert "cannot load the kernels of engine (version `GLIBC_9." in ran.err
         assert "install the manylinux wheel" in ran.err
+
+    def test_documents_stems_and_lemmas_are_those_of_a_local_run(self, cluster):
+        with shared_session():
+            compare_documents(cluster.connect)
+            compare_word_forms(cluster.connect, stem="french")
+            compare_word_forms(cluster.connect, lemmas={"eaux": "eau"})

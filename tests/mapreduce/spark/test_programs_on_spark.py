@@ -15,7 +15,7 @@ from mapreduce.loading.program_table import (
     result_in,
 )
 from mapreduce.spark.spark_cluster import SparkCluster
-from support import run
+from support import ci_or_full, run
 
 pytestmark = pytest.mark.processes
 
@@ -45,13 +45,28 @@ REFUSED = {
     "written file": "script.py, line 2 would write",
     "database file": "script.py, line 5 would write to a database",
 }
+ONE_OF_EACH_KIND = (
+    "frame",
+    "classes",
+    "own module",
+    "compiled object",
+    "database in memory",
+    "standard library",
+    "patched constant",
+    "file with lookups",
+    "file that a worker opens",
+    "pool of the program",
+)
+NAMES = ci_or_full([*REFUSED, *ONE_OF_EACH_KIND], list(PROGRAMS))
+"""Spark gets a program as local workers do if they are no copies, which CI tests with every one."""
 
 
 @pytest.fixture(scope="module")
 def folders(tmp_path_factory):
     """The folder of each program, after it has run."""
-    found = {name: tmp_path_factory.mktemp("program") for name in PROGRAMS}
-    for name, program in PROGRAMS.items():
+    found = {name: tmp_path_factory.mktemp("program") for name in NAMES}
+    for name in NAMES:
+        program = PROGRAMS[name]
         guarded = (
             program.setting,
             "run(Apply, 'in', out='out', on='spark', reducers=1)",
@@ -73,7 +88,7 @@ def folders(tmp_path_factory):
     return found
 
 
-@pytest.mark.parametrize("name", PROGRAMS)
+@pytest.mark.parametrize("name", NAMES)
 def test_program_on_spark(folders, tmp_path, name):
     program, messages = PROGRAMS[name], Path(folders[name], "messages").read_text()
     assert messages.count(NOT_COPIES) == 1
