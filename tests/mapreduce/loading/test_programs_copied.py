@@ -9,7 +9,7 @@ import pytest
 from mapreduce.loading.jupyter import cell
 from mapreduce.loading.program_table import NOT_COPIES, ONE_PROCESS, THREAD
 from mapreduce.output_jobs import output_lines
-from support import engine, import_or_skip, needs_linux, run
+from support import engine, import_or_skip, in_soak, needs_linux, run
 
 from engine.runtime.system import allowed_cores, usable_cores
 
@@ -355,9 +355,18 @@ LIMITS = """
 """
 
 
-@pytest.mark.parametrize("start", STARTS)
 @pytest.mark.parametrize("first", ["", THREAD], ids=["copied", "sent"])
-@pytest.mark.parametrize("variable", ["", "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"])
+@pytest.mark.parametrize(
+    ("start", "variable"),
+    [
+        ("run", ""),
+        ("main", ""),
+        ("run", "OMP_NUM_THREADS"),
+        ("main", "OPENBLAS_NUM_THREADS"),
+        pytest.param("main", "OMP_NUM_THREADS", marks=in_soak),
+        pytest.param("run", "OPENBLAS_NUM_THREADS", marks=in_soak),
+    ],
+)
 def test_workers_have_the_same_limits_on_each_route(monkeypatch, start, first, variable):
     import_or_skip("sklearn", "test-extras")
     threads = max(1, usable_cores() // 2)

@@ -1,4 +1,7 @@
-"""Each program of the table, in each way of starting it. The tests of Spark have its column."""
+"""Each program of the table, in each way of starting it. The tests of Spark have its column.
+
+CI runs each program in a script, as a command, and beside a thread. The soak runs the whole table.
+"""
 
 import sys
 from functools import cache
@@ -16,7 +19,7 @@ from mapreduce.loading.program_table import (
     prepare,
     result_in,
 )
-from support import engine, import_or_skip, needs_linux, run
+from support import engine, import_or_skip, in_soak, needs_linux, run
 
 __all__ = ["cell"]
 pytestmark = [needs_linux, pytest.mark.new_interpreters]
@@ -29,6 +32,29 @@ SCRIPTS = {
     "module": "from job import *\n{setting}\n" + RUN,
     "main": GUARDED + "assert not main(Apply, ['in', '--out=out', '--workers=2'])",
 }
+COMMAND_FLAGS = {"socket pair": (), "ZeroMQ": ("--workers=2",)}
+NOTEBOOKS_IN_CI = (
+    "frame",
+    "classes",
+    "functions",
+    "standard library",
+    "hash",
+    "written file",
+    "database file",
+    "pool of Polars",
+    "pool of the program",
+)
+
+
+def in_turns(ways, *, in_ci):
+    """Run a test with each program in each way. In CI the ways take turns: a program gets `in_ci`
+    of them, or only one if it imports a large library."""
+    cases = []
+    for turn, (name, program) in enumerate(PROGRAMS.items()):
+        for position, way in enumerate(ways):
+            is_in_ci = (position - turn) % len(ways) < (1 if program.needs else in_ci)
+            cases.append(pytest.param(name, way, marks=() if is_in_ci else in_soak))
+    return pytest.mark.parametrize(("program", "way"), cases, indirect=["program"])
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +62,7 @@ def inline(tmp_path_factory):
     return cache(lambda program: inline_result(tmp_path_factory.mktemp("inline"), program))
 
 
-@pytest.fixture(params=PROGRAMS)
+@pytest.fixture
 def program(request, monkeypatch):
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     found = PROGRAMS[request.param]
@@ -68,29 +94,34 @@ def check_cell(program, messages, result, expected):
         assert result == expected
 
 
-@pytest.mark.parametrize("way", SCRIPTS)
+@in_turns(SCRIPTS, in_ci=2)
 def test_script(tmp_path, program, inline, way):
     messages = run_script(tmp_path, program, way)
     check_cell(program, messages, result_in(tmp_path), inline(program))
 
 
+@pytest.mark.parametrize(
+    "program",
+    [pytest.param(name, marks=() if name in NOTEBOOKS_IN_CI else in_soak) for name in PROGRAMS],
+    indirect=True,
+)
 def test_notebook(tmp_path, program, inline, cell):
     assert cell(prepare(tmp_path, program)) == cell(program.setting) == ""
     messages = cell(f"{RUN}\n{CLOSE_FILES}")
     check_cell(program, messages, result_in(tmp_path), inline(program))
 
 
-@pytest.mark.parametrize("flags", [(), ("--workers=2",)], ids=["socket pair", "ZeroMQ"])
-def test_command(tmp_path, program, inline, flags):
+@in_turns(COMMAND_FLAGS, in_ci=1)
+def test_command(tmp_path, program, inline, way):
     Path("job.py").write_text(prepare(tmp_path, program) + program.setting)
-    ran = engine("mr", "run", "job.py", "in", "--out=out", *flags)
+    ran = engine("mr", "run", "job.py", "in", "--out=out", *COMMAND_FLAGS[way])
     assert ran.code == 0, ran.err
     assert program.obstacle or ran.err == ""
     if f"each worker has its own {program.obstacle}," not in ran.err:
         assert result_in(tmp_path) == inline(program)
 
 
-@pytest.mark.parametrize("way", ["plain", "guarded"])
+@in_turns(["plain", "guarded"], in_ci=2)
 def test_script_with_a_thread(tmp_path, program, inline, way):
     messages = run_script(tmp_path, program, way, THREAD)
     if ONE_PROCESS in messages:
