@@ -38,6 +38,8 @@ NO_FAULTS = FEWER_RUNS + (
     "runner.JobChaos._inject_faults = lambda *arguments: None\n"
 )
 """Leaves the finding to the experiments, and saves the time of the faults."""
+IMPORT_ARROW = ci_or_full("import pyarrow.acero; pyarrow.array([])\n", "")
+"""Imports once what each worker of a job with batches would; the first array imports pandas."""
 
 
 def only_experiments(*prefixes):
@@ -156,7 +158,8 @@ def test_aggregations_batches_and_jobs_without_reduce_pass(texts, name):
     import_or_skip("pyarrow", "parquet")
     orders.write_orders(texts.parent)
     inputs = ["orders.csv", "cities.csv"] if name == "Report" else ["orders.csv"]
-    check_passed(chaos(f"{orders.JOBS}:{name}", *inputs, "--seed", 3, plant=FEWER_RUNS))
+    plant = FEWER_RUNS + (IMPORT_ARROW if name == "BatchTotals" else "")
+    check_passed(chaos(f"{orders.JOBS}:{name}", *inputs, "--seed", 3, plant=plant))
 
 
 @pytest.mark.parametrize(("steps", "is_equal"), [(300, None), (3000, True)])
