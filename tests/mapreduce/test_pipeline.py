@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import support
-from support import engine
+from support import ci_or_full, engine
 
 from engine.errors import JobFailed, UsageError
 from engine.kernels.checksum import crc32c
@@ -216,7 +216,8 @@ def test_loop_is_resumed_with_another_number_of_rounds(count, calls):
         class Powers(Pipeline):
             steps = (Begin, Doubling, Divide)
 
-        return list(run(Powers, "in.txt", out="out", reducers=1, resume=True))
+        on = ci_or_full("inline", "local")  # workers would import this module in every step
+        return list(run(Powers, "in.txt", out="out", reducers=1, resume=True, on=on))
 
     with pytest.raises(JobFailed, match="ZeroDivisionError"):
         pipeline(4, 0)
