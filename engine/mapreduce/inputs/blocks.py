@@ -75,8 +75,8 @@ class Reading(Record):
     parquet_columns: Sequence[str] = ()
     partition_columns: bool = False
     batches: bool = False
-    """True if the job has `map_batch`. Each block is then passed to it as one batch, so block
-    boundaries must not depend on which tasks the worker has read before."""
+    """True if the job has `map_batch`, which gets each block of records as one batch. The job can
+    then see where blocks end, so that must not depend on which tasks the worker has read before."""
     has_step_files: bool = False
     """True if the job also reads the `.pairs` files of an earlier pipeline step, whatever the
     format of its other inputs is."""
@@ -95,15 +95,16 @@ class Reading(Record):
     group_field: str = ""
     """The field that `--by` names: words are counted separately for each of its values."""
     word_rule: Any = None
-    """The `WordRule` of a word count that finds its words with a tokenizer."""
+    """For a word count that finds its words with a `Tokenizer`, the `WordRule` that defines what a
+    word is. Otherwise None."""
     scratch: str | None = None
     """Directory for temporary copies of data that needs random access, such as a zip file inside a
     tar archive."""
     beat: Callable[[], None] = type(None)
     """Called regularly while data is read, to show that the process does not hang."""
     note: Callable[[InputNote], object] = id
-    """Callback that receives each `InputNote`, the raw material of a warning, while records are
-    read."""
+    """Callback that receives each observation about the input (`InputNote`) while records are read,
+    such as malformed text. The job's warnings are built from these."""
 
 
 def reading_of(job: Job, encoding: str) -> Reading:
@@ -149,8 +150,8 @@ class Document(Record):
     format: str
     encoding: str = "utf-8"
     location: str = ""
-    """Path of the local file, if the document is read in byte ranges. The offsets of its blocks
-    refer to this file."""
+    """Path of the local file if tasks read the document directly from it, in byte ranges.
+    `Block.offset` is then an offset in this file."""
     layout: tuple[Any, ...] = ()
     """Data that the format's reader needs for every block of the document, such as the header and
     delimiter of a CSV file."""
@@ -167,8 +168,8 @@ class Block(Record):
     """Where the block starts in the decoded document: a byte offset, or a row number for
     Parquet."""
     size: int
-    """How many bytes of the decoded document this block accounts for. This can differ from
-    `len(data)`, as for Parquet."""
+    """How many bytes of the decoded document these records stand for. For text, that is normally
+    `len(data)`. It differs if `data` has another form than the document, as for Parquet."""
     line: int
     """Line number of the block's first line in its document, or 0 if that is unknown."""
     context: int = 0
@@ -199,8 +200,9 @@ class RecordReader:
         return even_ends(size, step)
 
     def prefers_stream(self, file: BinaryIO, size: int) -> bool:
-        """Return whether one worker should decode the whole file for all tasks, because a task that
-        read a byte range would have to decode most of the preceding data again."""
+        """Return whether one worker should decode this file from start to end, and pass the records
+        to the other workers. That pays if a task with a byte range of its own would have to decode
+        most of the preceding data again. The default is False."""
         return False
 
     def read_range(
@@ -241,7 +243,8 @@ class RecordReader:
     def cut(
         self, document: Document, source: Source, block_bytes: int, offset: int, end: int, line: int
     ) -> Iterator[Block]:
-        """Yield blocks of about `block_bytes` with the records that begin before the offset `end`.
+        """Read the records that begin in bytes [offset, end) of a document, and yield them in
+        blocks of about `block_bytes`.
 
         `source` must be positioned at `offset`. `line` is the line number there, or 0 if it is
         unknown.

@@ -26,12 +26,14 @@ from engine.mapreduce.inputs.decoding.source import PIECE_BYTES
 from engine.storage.files import unlink_if_exists, write_all
 
 PREFIX = "chunk-"
-"""Prefix of the names of chunk files in the scratch directory."""
+"""Prefix of the names of the temporary files through which one worker passes decompressed input to
+another."""
 _HEADER = struct.Struct("<QQQ")
 
 
 def write_blocks(fd: int, blocks: Iterable[Block]) -> None:
-    """Write blocks of records to a chunk file. Consecutive small blocks share one frame."""
+    """Write blocks of records to the temporary file `fd`, from which another worker reads them with
+    `take_blocks`. Consecutive small blocks are written together, under one header and checksum."""
     index: list[tuple[Any, ...]] = []
     parts: list[bytes] = []
     size = 0
@@ -47,8 +49,11 @@ def write_blocks(fd: int, blocks: Iterable[Block]) -> None:
 
 
 def write_end(fd: int, input_bytes: int, is_last: bool) -> None:
-    """Write the frame that ends a chunk file. It says how many bytes of the input file the chunk
-    covers, and whether it is the input's last chunk."""
+    """Finish a file that `write_blocks` has written, with a final entry that marks it as complete.
+
+    `input_bytes` says how many bytes of the input file its blocks come from. `is_last` is True if
+    the input file ends with these blocks.
+    """
     _write_frame(fd, {"input_bytes": input_bytes, "is_last": is_last}, b"")
 
 
@@ -59,7 +64,8 @@ def _write_frame(fd: int, index: Any, data: bytes) -> None:
 
 
 def take_blocks(path: str) -> Iterator[Block | tuple[int, bool]]:
-    """Read and delete a chunk file. Yield its blocks, and finally the tuple (input_bytes, is_last).
+    """Read and delete a file that `write_blocks` and `write_end` have written. Yield its blocks of
+    records, and finally the arguments of `write_end` as a tuple (input_bytes, is_last).
 
     If the file is missing or damaged, the iteration ends early, without that tuple.
     """
@@ -87,7 +93,8 @@ def take_blocks(path: str) -> Iterator[Block | tuple[int, bool]]:
 
 
 def remove_all(scratch: str) -> None:
-    """Delete all chunk files in a scratch directory, such as those that a killed job has left."""
+    """Delete from the directory `scratch` all files through which workers pass decompressed input
+    to each other, such as those that a killed job has left."""
     for name in os.listdir(scratch):
         if name.startswith(PREFIX):
             unlink_if_exists(os.path.join(scratch, name))

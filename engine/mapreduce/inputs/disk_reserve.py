@@ -24,8 +24,9 @@ class DiskReserve:
         self._checked = 0
 
     def check(self, size: int) -> None:
-        """Raise JobFailed if the disk's free space has fallen below the reserve. `size` is the
-        number of bytes copied so far."""
+        """Raise JobFailed if the copy has left too little free space on the disk (see
+        `RESERVE_DIVISOR`). `size` is the number of bytes copied so far. The disk is examined only
+        after every `_CHECK_BYTES` of them."""
         if size < self._checked + _CHECK_BYTES:
             return
         self._checked, disk = size, os.statvfs(self._folder)

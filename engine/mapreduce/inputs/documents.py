@@ -133,8 +133,12 @@ class DocumentReader:
         self, entry: InputFile, step: int, *, shares_chunks: bool = False
     ) -> Sequence[int] | None:
         """Cut a large file into byte ranges of about `step` bytes, and return their end offsets.
-        Returns None if the file must be read sequentially from its beginning. `shares_chunks` is
-        True if the worker that decodes such a file can pass chunks of it to other workers."""
+        Returns None if the file is to be read sequentially from its beginning, as a compressed or
+        remote file is.
+
+        `shares_chunks` is True if a worker that reads a file sequentially can pass the decoded data
+        to other workers. None is then also returned if that is faster than reading ranges.
+        """
         if is_url(entry.source):
             return None
         # An unreadable file becomes a stream, whose first task then skips it and reports why.
@@ -258,8 +262,8 @@ class DocumentReader:
         size: int,
         read_input: Callable[[OpenInput], Iterable[Block]] | None,
     ) -> Generator[Block, None, None]:
-        """Yield the blocks of each of the unpacked `files`. The `InputNote`s that arise follow each
-        file in a `NOTES` block."""
+        """Yield the blocks of records of each of the unpacked `files`. Observations about a file
+        (`InputNote`s) follow its records, in a special block of the format `NOTES`."""
         has_begun = read_input is None
         try:
             for found in files:
@@ -296,13 +300,17 @@ class DocumentReader:
         return self.reading.named_inputs is None or path in self.reading.named_inputs
 
     def _leaves_out(self, error: Exception, *, is_named: bool, has_begun: bool = False) -> bool:
-        """Return whether the job skips a file with this error, instead of failing. `has_begun` is
-        True if some of the file's records were already yielded.
+        """Return whether the job skips a file with this error, instead of failing.
 
-        With `--skip-unreadable`, the job always skips the file. Without that flag, only a job that
-        extracts text skips an unreadable file, and only if the user has not named that file
-        directly (`is_named`). None of its records may have been yielded yet, since how much is read
-        before an error depends on the number of workers.
+        With `--skip-unreadable`, it always does. Without that flag, all of these must hold:
+
+        * The job extracts text from documents.
+        * The user has not named the file directly (`is_named`).
+        * The file is unsupported, encrypted, over a limit, or a damaged document such as a docx
+          file.
+        * None of its records can have been yielded yet (`has_begun`, or PartlyUnreadable).
+          Otherwise the result would depend on the number of workers, which decides how much is read
+          before an error.
         """
         if self._skips:
             return True
@@ -377,8 +385,9 @@ class DocumentReader:
         return self._read_document(found, names, found.member, None, size, notes)
 
     def as_block(self, names: tuple[str, str, str], data: bytes, size: int) -> Block | None:
-        """Return a small, plain UTF-8 text as a single block. Returns None if the file may need
-        more work, such as decompression or conversion.
+        """Return `data`, the whole content of a small file, as a single block of records. Returns
+        None if it is empty, has more than `size` bytes, or may need more work than plain UTF-8
+        text, such as decompression or conversion.
 
         This fast path halves the cost of a small file. `names` are the `path`, `name` and
         `display_name` of its `Document`.
@@ -545,11 +554,13 @@ class DocumentReader:
 
 
 class _Notes(list[InputNote]):
-    """The `InputNote`s that are held back until the end of a document. This puts them at the same
-    position among the blocks each time that a file is decoded."""
+    """The observations about a document (`InputNote`s) that are held back until all its records are
+    yielded. So they come at the same point of the data each time that a file is decoded, and only
+    one task counts them."""
 
     def take(self) -> Block:
-        """Return the collected notes as a block of the format `NOTES`, and clear the list."""
+        """Return the collected `InputNote`s wrapped in a `Block`, so that they can be passed on
+        together with the blocks of records, and clear the list."""
         block = Block(Document("", "", "", NOTES, "", "", tuple(self)), b"", 0, 0, 0)
         self.clear()
         return block

@@ -97,19 +97,19 @@ class FolderRules:
     ) -> None:
         self._list_folder, self._warn = list_folder, warn
         self._listed: set[str] = set()
-        """The folders whose listing `check_folder` has seen, so that they need not be probed for a
-        table again."""
+        """The folders whose file names `check_folder` has already examined, so that they need not
+        be searched again for the metadata of a Delta, Iceberg or Hudi table."""
         self._probed: dict[str, Table | None] = {}
         self._finished: set[str] = set()
         self._named: dict[str, str] = {}
-        """For each table, by its folder, the one file in it that the user has named directly.
-        Naming a second one is an error."""
+        """Maps the folder of each Delta, Iceberg or Hudi table to the one file in it that the user
+        has named as an input. Naming a second one is an error."""
 
     def check_folder(self, folder: str, names: list[str]) -> list[str]:
-        """Check a folder that contains `names`, and return those names that are not hidden.
+        """Check an input folder that contains `names`, and return those names that are not hidden.
 
-        Raises UsageError if the folder is a table, lies inside one, or is an unfinished output.
-        Checking a folder before its subfolders saves requests.
+        Raises UsageError if the folder is a Delta, Iceberg or Hudi table, lies inside one, or is
+        the output of an unfinished job. Checking a folder before its subfolders saves requests.
         """
         folder, text = folder.rstrip("/"), "/".join([*names, ""])
         self._check_finished(folder, names)
@@ -129,11 +129,13 @@ class FolderRules:
         return visible_names(names)
 
     def check_file(self, path: str, *, is_named: bool = False) -> None:
-        """Check a single file whose folder is not read as a whole, such as the match of a pattern.
+        """Check a single input file whose folder is not read as a whole, such as the match of a
+        pattern.
 
-        Raises UsageError if it belongs to a table or to an unfinished output. If the user has named
-        just one file of a table (`is_named`), that only causes a warning. Several named files are
-        an error, since they usually come from a pattern that the shell has expanded.
+        Raises UsageError if it belongs to a Delta, Iceberg or Hudi table, or to the output of an
+        unfinished job. If the user has named just one file of a table (`is_named`), that only
+        causes a warning. Several named files are an error, since they usually come from a pattern
+        that the shell has expanded.
         """
         folder, _, name = path.rpartition("/")
         if name.startswith(OUTPUT_PREFIX) and folder not in self._finished:

@@ -23,18 +23,19 @@ HEADER_BYTES = 64 << 10
 """Maximum size of Project Gutenberg's header or footer. Real ones have up to 30 KB in HTML
 editions."""
 _MARKER_BYTES = 1024
-"""Maximum size of a start or end marker, including the book's title, which may span several
-lines."""
+"""Maximum size of the line that marks the start or end of a book, such as `*** START OF THE PROJECT
+GUTENBERG EBOOK … ***`. It includes the book's title, and so may be wrapped over several lines."""
 _GAP_BYTES = 1024
 """A licence is assumed to have ended if none of `_LICENCE_WORDS` occurs within this many bytes."""
 _LICENCE_BYTES = range(4 << 10, 48 << 10)
-"""The plausible sizes of a licence. If licence-like text adjoins text that must be kept, it is
-removed only if its size is in this range."""
+"""The plausible sizes of Project Gutenberg's licence. If a header or footer has both a passage that
+reads like the licence and other text, that passage is removed only if its size is in this range."""
 _TITLE_BYTES, _REMARK_BYTES = 2048, 256
 """How many bytes of text other than the licence are removed with a header (such as the title), and
 with a footer."""
 _CREDITS_BYTES = 1536
-"""The credits of a book's producers are looked for only within this many bytes after a marker."""
+"""Credits such as "Produced by …" are looked for only within this many bytes after a line that
+marks the start or end of a book."""
 _CREDIT_LINES = 8
 _LICENCE_WORDS = (
     b"gutenberg", b"etext", b"ebook", b"electronic", b"licen", b"copyright", b"donat", b"refund",
@@ -125,18 +126,20 @@ def unmarked_note(path: str) -> InputNote:
 
 
 def _look_ahead(source: Source) -> tuple[bytes, re.Match[bytes] | None]:
-    """Return the next bytes of a source without consuming them, and the first start or end marker
-    within `HEADER_BYTES`, or None."""
+    """Return the next bytes of a source without consuming them, and the match of the first line
+    within `HEADER_BYTES` that marks the start or end of a Project Gutenberg book, or None."""
     data = source.fill(HEADER_BYTES + 2 * _MARKER_BYTES)
     return data, _find(data, 0, HEADER_BYTES, True)
 
 
 def _until_marker(source: Source, is_book: bool) -> Generator[bytes, None, re.Match[bytes] | None]:
-    """Yield the text before the next start or end marker, and return the marker's match.
+    """Yield a text until the next line that marks the start or end of a Project Gutenberg book is
+    near, and return the match of that line.
 
-    The last `HEADER_BYTES` or more before the marker stay unread, since they may be a header. The
-    match's positions are relative to the first unread byte. If there is no marker, all text is
-    yielded, and None is returned.
+    The last `HEADER_BYTES` or more before that line stay unread in `source`, since they may be a
+    header. The match's positions are relative to the first unread byte. If there is no such line,
+    all text is yielded, and None is returned. With `is_book`, a credit at the very end of the text
+    is then removed.
     """
     searched, size = 0, PIECE_BYTES + HEADER_BYTES
     while True:
@@ -175,8 +178,9 @@ def _find(data: bytes, start: int, end: int, expects_licence: bool) -> re.Match[
 
 
 def _remove_footer(source: Source, marker: re.Match[bytes]) -> bool:
-    """Skip the licence that follows an end marker. Return True if the whole footer was removed, and
-    False if it has other text, which stays in the source."""
+    """Skip the licence that follows `marker`, the line that ends a Project Gutenberg book. Return
+    True if the whole footer was removed, and False if it has other text, which stays in the source.
+    """
     data, following = _look_ahead(source)
     if not following and len(data) > HEADER_BYTES:
         source.read(_evident(_licence_size(data[:HEADER_BYTES])))
@@ -193,8 +197,12 @@ def _remove_footer(source: Source, marker: re.Match[bytes]) -> bool:
 
 
 def _without_licence(text: bytes, slack: int) -> bytes:
-    """Return a header or footer without the licence at its beginning and end. If at most `slack`
-    bytes of other text remain, these are dropped too, and b"" is returned."""
+    """Return the header or footer of a Project Gutenberg book without the passages at its beginning
+    and end that read like the licence.
+
+    If at most `slack` bytes of other text remain, such as the title, these are dropped too, and b""
+    is returned. Nothing that is too long to be the licence is removed.
+    """
     first, last = _licence_ends(text, slack)
     is_licence = len(text[first : len(text) - last].strip()) <= slack
     if not is_licence and b"</" in text:

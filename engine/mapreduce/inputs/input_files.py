@@ -34,8 +34,9 @@ UPLOADING = "_uploading.json"
 """Name of the marker file that exists in a remote output folder while a job is still uploading to
 it."""
 FOLDER_MARKS = ("_delta_log", ".hoodie", "metadata", ".parquet", "mr-out-", "_temporary", UPLOADING)
-"""Substrings of all file names that `folder_rules` cares about. That module is imported only if a
-name contains one, which saves most jobs the import."""
+"""A file name can indicate a Delta, Iceberg or Hudi table, or the output of an unfinished job, only
+if it contains one of these strings. The module `folder_rules` is imported only for such a name,
+which saves most jobs the import."""
 EDITION_MARKS = ("-0.txt", "-8.txt", "-0.zip", "-8.zip")
 """Substrings of the file names of Project Gutenberg's editions. The module `editions` is imported
 only if a name contains one."""
@@ -195,12 +196,12 @@ def warn_of_outputs(outputs: Mapping[str, None], warn: Callable[[str], None]) ->
 
 
 def order_outputs(paths: Iterable[str], manifests: Mapping[str, dict[str, Any]]) -> list[str]:
-    """Remove the manifests from a list of input paths, and put the files of another job's output in
-    numeric order.
+    """Prepare a list of input paths that may include the output of other jobs: remove the manifests
+    (the files that describe such an output), and put each output's files in numeric order.
 
-    `manifests` maps the path of each manifest to its content. As an exception, the files of a
-    plain, unsorted output stay in alphabetical order (mr-out-10 before mr-out-2), as earlier
-    releases read them.
+    `manifests` maps the path of each manifest to its content. An output that is unsorted and in the
+    default format is not reordered (mr-out-10 stays before mr-out-2), because earlier releases read
+    it in that order.
     """
     ordered = [path for path in paths if path not in manifests]
     numbered = {
@@ -245,8 +246,8 @@ class Selection(Record):
     """True if each tar archive is read twice, first for its names and then for its files. See
     `decoding.member_plan` for when that is needed."""
     roots: tuple[str, ...] = ()
-    """Absolute paths of the job's INPUTs. Patterns never match the folders above these. See
-    `path_filter.roots_of`."""
+    """Absolute paths of the files and folders that the user has given as inputs. `--include` and
+    `--exclude` never match the names of the folders above these. See `path_filter.roots_of`."""
     input_count: int = 1
 
     @property

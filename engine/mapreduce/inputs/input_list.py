@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 PAGE_FILES = 4096
 OPEN_PAGES = 8
-"""Number of pages, each of `PAGE_FILES` files, that are kept uncompressed. Compressing the first
-ones would noticeably slow down a short job."""
+"""Number of pages at the start of an `InputList`, each with `PAGE_FILES` files, that are kept
+uncompressed. Compressing them too would noticeably slow down a short job."""
 
 
 class InputList:
@@ -76,7 +76,7 @@ class InputList:
             yield from page
 
     def pages(self) -> Iterator[list[InputFile]]:
-        """Yield all files, one list for each page."""
+        """Yield all files in order, in lists of up to `PAGE_FILES`."""
         for page in (*self._pages, self._last):
             yield _unpack(page) if isinstance(page, bytes) else page
 
@@ -155,12 +155,14 @@ class DisplayNames:
             self._roots.setdefault(path, (number, name))
 
     def roots(self) -> list[tuple[str, str]]:
-        """Return the (absolute path, given name) of each INPUT from which the longer names are
-        built. The list is empty if no input needs a longer name."""
+        """Return (absolute path, name as the user has given it) for each of the job's input
+        arguments. From these, `name_of` builds names such as `a/x.txt` for files whose base names
+        are ambiguous. The list is empty if no file needs such a name."""
         return [(path, name) for path, (_, name) in self._roots.items()]
 
     def name_of(self, path: str) -> str:
-        """Return the longer name of an input file, or "" if its base name is unambiguous."""
+        """Return the name under which an input file appears in the output if its base name is not
+        enough, such as `a/x.txt` if there is also `b/x.txt`. Otherwise return ""."""
         if not self.has_names:
             return ""
         if not self._always and hash(path.rpartition(os.sep)[2]) not in self._repeated:

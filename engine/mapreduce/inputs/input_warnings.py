@@ -142,8 +142,9 @@ def check_inputs(notes: Iterable[InputNote]) -> None:
 
 
 def _absent_field(by_kind: dict[str, dict[str, InputNote]], kind: str) -> str:
-    """If no record of the job has one of the fields of `--field` or `--by`, return the part of a
-    message that says so. Otherwise return ""."""
+    """If `--field` or `--by` names a field that no record of the job has, return the part of an
+    error message that says so. Otherwise return "". `kind` selects the flag: `FIELD_FOUND` for
+    `--field`, or `GROUP_FOUND` for `--by`."""
     what, flag = ("text", "--field") if kind == FIELD_FOUND else ("a value", "--by")
     for name, count in by_kind[kind].items():
         absent = by_kind[FIELD_ABSENT].items()
@@ -154,9 +155,9 @@ def _absent_field(by_kind: dict[str, dict[str, InputNote]], kind: str) -> str:
 
 
 def _found_instead(notes: list[InputNote], flag: str) -> str:
-    """Return the part of a message that says what the input has instead of a missing field. If
-    possible, it describes a record that has other fields, and only otherwise a document without
-    fields."""
+    """Return the part of an error message that says what the input has instead of the field that
+    `flag` names. If one of the `notes` describes a record with other fields, these are listed.
+    Otherwise the message names a document that has no fields at all."""
     note = min(notes, key=lambda note: note.path.startswith("lines "))
     if not note.path.startswith("lines "):
         return f"the record at {note.detail} of {note.subject} has {note.names}; correct {flag}"
@@ -189,8 +190,8 @@ def add_notes(first: InputNote | None, note: InputNote) -> InputNote:
 
 
 def _documents(notes: dict[str, InputNote], limit: int) -> tuple[list[InputNote], int]:
-    """Return at most `limit` of the notes that name a document, and the number of further documents
-    that the notes concern."""
+    """Choose the documents that a warning names. Return at most `limit` of the `notes` that have a
+    document's path, and the number of further documents with the same problem."""
     named = [note for note in notes.values() if note.path]
     unnamed = notes[""].amount if "" in notes else 0
     return named[:limit], len(named[limit:]) + unnamed

@@ -36,11 +36,11 @@ class Sides(Record):
     path: str = ""
     """Glob pattern that is matched against a whole absolute path or URL."""
     aliases: Collection[str] = ()
-    """Further paths that belong to the left side although the patterns do not match them, such as
-    paths through a symbolic link."""
+    """Further paths that belong to the left side of the join although neither `name` nor `path`
+    matches them, such as paths through a symbolic link."""
     ignored: Sequence[str] = ()
-    """Folders that the patterns match only by accident, such as a parent of all inputs. They do not
-    put a document on the left side."""
+    """Folders that `name` or `path` matches only by accident, such as a parent of all inputs. Lying
+    in one of them does not put a document on the left side of the join."""
 
     def matches(self, document: str) -> Iterator[str]:
         """Yield each path that puts a document on the left side: its own path, or that of a folder
@@ -144,9 +144,12 @@ def _sides_of_names(names: Sequence[str], inputs: InputList) -> Sides:
 
 
 def _with_aliases(sides: Sides, written: str, inputs: InputList) -> Sides:
-    """Extend the rule for the left side of a join by the inputs that lead through a symbolic link
-    to `written`, which is the job's `left_input`. If `written` is a URL with a query or
-    credentials, the rule instead matches only the input with exactly that URL."""
+    """Return `sides`, the rule for the left side of a join, extended by the inputs that reach the
+    path `written` (the job's `left_input`) through a symbolic link.
+
+    If `written` is a URL with a query or credentials, and an input has exactly that URL, return a
+    rule that matches only that input.
+    """
     if is_url(written) and written != public_name(written):
         same = [entry.path for entry in inputs if entry.source == written]
         return Sides(aliases=same) if same else sides
@@ -164,8 +167,13 @@ def _with_aliases(sides: Sides, written: str, inputs: InputList) -> Sides:
 
 
 def _accidental_matches(sides: Sides, documents: Iterable[str], roots: set[str]) -> list[str]:
-    """Return the folders whose names match `left_input` by accident: they contain all inputs, or
-    are distant parents of the inputs or of the working directory."""
+    """Return the folders that match a join's `left_input` by accident, and so must not put their
+    documents on the left side.
+
+    These are the folders that contain all `documents`. If something else matches too, they also
+    include folders above the given inputs (`roots`) that enclose the working directory or another
+    match of the same name, unless they hold a document directly.
+    """
     counts, total, has_file = Counter[str](), 0, False
     parents, outer = set(), set(_with_folders(_absolute(".")))
     for document in documents:

@@ -108,7 +108,8 @@ class _Finder:
 
             self._paths = path_filter(selection)
         self._left_out = 0
-        """Number of the files and folders that are not selected, or were skipped."""
+        """Number of the files and folders that `--include` or `--exclude` has left out, or that
+        were skipped as unreadable."""
         self._skipped: set[str] = set()
         self._editions: dict[str, list[str]] = {}
         self._inodes: dict[int, int] = {}
@@ -292,9 +293,9 @@ class _Finder:
         return path not in self._skipped
 
     def _rules_for(self, names: str) -> FolderRules | None:
-        """Return the `FolderRules`, which refuse Delta, Iceberg and Hudi tables and unfinished
-        outputs. Returns None if no name in `names` suggests one of these, so that no check is
-        needed. `names` are file names joined by "/"."""
+        """Return the `FolderRules` with which to check a folder for Delta, Iceberg and Hudi tables
+        and for outputs of unfinished jobs. `names` are the names to check, joined by "/". Returns
+        None if none of them suggests such a table or output, so that no check is needed."""
         if not any(mark in names for mark in FOLDER_MARKS):
             return None
         if self._folder_rules is None:
@@ -423,10 +424,11 @@ def _head(path: str) -> bytes:
 
 
 def _is_chosen(paths: PathFilter, path: str, is_named: bool) -> bool:
-    """Return whether `--include` and `--exclude` select a path, or may select files inside it.
+    """Return whether `--include` and `--exclude` select a path, or whether it is a folder or
+    archive in which they may select files.
 
-    If the user has named the file directly (`is_named`), its content is checked to see whether it
-    is an archive.
+    An archive is normally recognized by its name. If the user has named the file directly
+    (`is_named`), its first bytes are checked too.
     """
     if paths.admits(path):
         return True

@@ -80,8 +80,12 @@ class PathFilter:
         return not self.folder(path).is_excluded if is_archive_name(path) else self.selects(path)
 
     def selects(self, *paths: str) -> bool:
-        """Return whether the patterns select a file. If it has several paths, such as before and
-        after decompression, one of them must be included, and none excluded."""
+        """Return whether `--include` and `--exclude` select a file. It may have several `paths`,
+        such as before and after decompression. One of them must then be included, and none
+        excluded.
+
+        A file that a step of a pipeline has written is always selected.
+        """
         found = [self._match(path) for path in paths]
         is_selected = any(one[0] for one in found) and not any(one[1] for one in found)
         return is_selected or self._is_of_step(paths[0])
@@ -111,8 +115,8 @@ class PathFilter:
         return f"/{STEPS}/" in path
 
     def folder(self, path: str) -> Folder:
-        """Return the state of the matching at a folder or archive, which says for example whether
-        it is excluded."""
+        """Return how `--include` and `--exclude` apply to a folder or archive: whether it is
+        included or excluded, and which patterns have partly matched its path."""
         if found := self._folders.get(path):
             return found
         above, _, name = path.rpartition("/")
@@ -130,8 +134,9 @@ class PathFilter:
         return found
 
     def _enter(self, above: Folder, name: str, path: str) -> Folder:
-        """Return the state of the matching at the folder `name`, given the state `above` of its
-        parent. The folder's full `path` is needed only if the parent is not yet inside an INPUT."""
+        """Return how `--include` and `--exclude` apply to the folder `name`, given how they apply
+        to its parent (`above`). The folder's full `path` is used to recognize the job's input
+        arguments, and the folders of a pipeline's steps."""
         partial, found = self._advance(above, name)
         is_named = not above.is_inside and path in self._roots
         if above.is_inside:
@@ -219,12 +224,11 @@ def _compile(text: str, excludes: bool) -> _Pattern:
 
 
 def roots_of(names: Iterable[str]) -> Iterator[str]:
-    """Yield the absolute path of each INPUT, or for a glob pattern the folder before its first
-    wildcard.
+    """Yield the absolute path of each of a job's input arguments, or for a glob pattern the folder
+    before its first wildcard.
 
-    If the INPUT does not end with the folder's own name, because it is `.` or a pattern, the path
-    ends with a slash. The slash means that `--include` and `--exclude` are not matched against that
-    name.
+    A final slash on a path means that `--include` and `--exclude` must not be matched against that
+    folder's own name. It is added for a pattern, `.` and `..`.
     """
     for name in names:
         if is_url(name):

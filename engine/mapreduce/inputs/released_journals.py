@@ -46,8 +46,9 @@ def has_same_inputs(planned: JobPlanned, inputs: InputList, documents: DocumentR
 def ranges_of(
     planned: JobPlanned, inputs: InputList, documents: DocumentReader, name_of: Callable[[str], str]
 ) -> tuple[Split, ...] | None:
-    """Return the splits that a journal of release 0.1 or 0.2 lists, or None if they cannot be
-    reused and the job must start over."""
+    """Return the byte ranges of the map tasks that a journal of release 0.1 or 0.2 lists, so that
+    the job can be resumed with the same tasks. Returns None if they cannot be reused, and the job
+    must start over."""
     formats = (_plain_format(entry, documents) for entry in inputs)
     if not is_from_e89d710(planned) and any(name in ("", "parquet") for name in formats):
         return None

@@ -31,7 +31,8 @@ SMALL_PACKED_BYTES, SLOW_SUFFIXES = 2 << 20, (".bz2", ".tbz2", ".xz", ".txz")
 """Files with one of the `SLOW_SUFFIXES` are slow to decompress. If their sizes add up to
 `SMALL_PACKED_BYTES` or more, the job uses workers even if its input is otherwise small."""
 SPLITS_PER_WORKER = 4
-"""Minimum number of splits per worker for small inputs, so that workers finish together."""
+"""A small input is cut into at least this many map tasks for each worker, so that workers finish
+together."""
 SPLIT_BYTES_MIN = 64 << 10
 SPLITS_MAX = 1 << 20
 """Maximum number of map tasks in a job, which the journal and the numbering of attempts impose.
@@ -41,20 +42,21 @@ BATCHES_MIN = 64
 """Several small files share one map task, but only as long as the job keeps at least this many
 tasks. The reason is that `map` may be slow even for a small file."""
 EXPANSION_MAX, EXPANSION_MIN = 1024, 16
-"""A compressed file is given enough splits for this many times its size, since its decoded size is
-unknown. The factor is chosen between these bounds so that all such files together get about
-`STREAM_SPLITS` splits."""
+"""Bounds of the factor by which a compressed file is assumed to grow when it is decoded. Its
+decoded size is unknown, so it gets enough map tasks for its size times that factor. Within these
+bounds, the factor is chosen so that all such files together get about `STREAM_SPLITS` tasks."""
 STREAM_SPLITS = 1 << 14
 """Target for the total number of splits that are reserved for files of unknown decoded size. More
 are reserved if this many would not suffice for files that decode to `EXPANSION_MIN` times their
 size."""
 DOUBLING_CHUNKS = 8
 REST = 1 << 40
-"""The `end` of the last split of a file that is read sequentially. It is so large that this split
-takes all remaining chunks."""
+"""A huge number that serves as the `end` of the last map task of a file that is read sequentially,
+such as a gzip file. That task thus takes all data that the earlier tasks have left."""
 VERSION = 2
-"""Version of the way in which sequentially read files are cut into chunks. Raise it whenever chunk
-boundaries change, so that a resumed job with such inputs starts over."""
+"""Version of the way in which the decoded data of sequentially read files, such as gzip files, is
+divided among map tasks. Raise it whenever these boundaries change, so that a resumed job with such
+inputs starts over."""
 
 Cutter = Callable[[InputFile, int], Sequence[int] | None]
 """Function that cuts a large file into byte ranges. It takes the file and the size of a split, and
@@ -78,17 +80,19 @@ class _Group(Record):
 
 
 def split_size(total: int, wanted: int, workers: int) -> int:
-    """Return the size of one split for an input of `total` bytes. That is `wanted`, or less if the
-    input is too small to give each worker several splits, but at least `SPLIT_BYTES_MIN`."""
+    """Return how many bytes of input each map task gets, if there are `total` bytes. That is
+    `wanted`, or less if the input is too small to give each worker several tasks, but at least
+    `SPLIT_BYTES_MIN`."""
     share = -(-total // (SPLITS_PER_WORKER * max(workers, 1)))
     return max(SPLIT_BYTES_MIN, min(wanted, share))
 
 
 def chunk_size(number: int, first: int, limit: int) -> int:
-    """Return the decoded size of chunk `number` of a sequentially read file.
+    """Return how many decoded bytes the map task with this `number`, counted within one file, gets
+    of a file that is read sequentially, such as a gzip file.
 
-    It starts at `first`, and doubles every few chunks up to `limit`, because a small compressed
-    file may hold a very large text.
+    The size starts at `first`, and doubles every few tasks up to `limit`, because a small
+    compressed file may hold a very large text.
     """
     return max(first, min(first << min(number // DOUBLING_CHUNKS, 20), limit))
 
@@ -100,8 +104,9 @@ def even_ends(size: int, step: int) -> Sequence[int]:
 
 
 class Splits(Sequence[tuple[Any, ...]]):
-    """The sequence of a job's splits, indexed by map task. Each item is a tuple with the fields of
-    `messages.Split`, and is computed on demand."""
+    """The sequence of a job's splits (the part of the input that each map task reads), indexed by
+    task number. Each item is a tuple with the fields of `messages.Split`, and is computed on
+    demand."""
 
     def __init__(
         self,
@@ -148,8 +153,8 @@ class Splits(Sequence[tuple[Any, ...]]):
             yield _Group(first, files, filled, None, None)
 
     def _expansion(self) -> int:
-        """Return the factor by which sequentially read files may grow when they are decoded, which
-        decides how many splits they get."""
+        """Return the factor by which files that are read sequentially, such as gzip files, are
+        assumed to grow when they are decoded. It decides how many map tasks they get."""
         needed = 1 + sum(group.size for group in self._groups if group.is_stream) // self._step
         least = max(1, min(EXPANSION_MIN, SPLITS_MAX // 2 // needed))
         return max(least, min(EXPANSION_MAX, STREAM_SPLITS // needed))
@@ -178,10 +183,10 @@ class Splits(Sequence[tuple[Any, ...]]):
 
     def first_tasks(self, parts: int) -> list[int]:
         """Divide the map tasks into `parts` consecutive ranges with about equal input sizes. Return
-        the boundaries: the number of the first task of each range after the first.
+        the task numbers at which the second, third and later ranges begin.
 
-        A file that is read sequentially is never divided, since its decoded size is unknown. The
-        list is shorter if the last ranges would be empty.
+        The tasks of a file that is read sequentially, such as a gzip file, stay in one range, since
+        its decoded size is unknown. Empty ranges at the end are left out.
         """
         total, before, firsts = sum(group.size for group in self._groups) + 1, 0, list[int]()
         for group, first in zip(self._groups, self._starts, strict=False):

@@ -111,11 +111,11 @@ class _Scan:
         self._revision, self._first = page.revision, _shard_revisions(page.revision)
         self._page_starts, self._page_revisions = [prefix], [page.revision]
         self._unseen_writes: dict[int, int] = {}
-        """For each shard that was written during the scan, the revision up to which its changes
-        must still be replayed."""
+        """For each shard that was written while its keys were being read, the revision up to which
+        its changes must still be fetched and applied to the saved keys."""
         self._unseen_deletions = page.total
-        """Number of keys that existed when the scan began, but were deleted before their page was
-        read. The replay must still find these deletions."""
+        """Number of keys that existed when the scan began, but were deleted before the scan reached
+        them. `replay_changes` must still find these deletions."""
         rows.seek(0)
         rows.truncate()
         pack = msgpack.Packer().pack

@@ -28,11 +28,12 @@ from engine.mapreduce.messages import Map, TaskFile
 from engine.static_typing import BinaryIO
 
 BLOCK_BYTES = 512 << 10
-"""Size of the blocks in which compiled kernels get their input. Changing it moves chunk boundaries,
-so `splits.VERSION` must then be raised."""
+"""Size of the blocks in which compiled code, such as the word count, gets its input. It also
+affects how a compressed file is divided among map tasks, so `splits.VERSION` must be raised if it
+changes."""
 BLOCK_WEIGHT = 512
-"""Bytes that are added to the size of each block when a chunk is filled. This limits the number of
-tiny or empty documents in one map task."""
+"""When a compressed file or archive is divided among map tasks, each block of records counts as
+this many bytes more than it has. This limits the number of tiny or empty documents in one task."""
 DOWNLOAD_THREADS = 8
 """Number of small remote files that one task downloads at the same time."""
 
@@ -50,8 +51,9 @@ class TaskInput:
         """For a task with several small files, the index of the file from which the current block
         comes."""
         self.chunk_number = 0
-        """For a task with several chunks of a compressed file, as on Spark, the index of the chunk
-        from which the current block comes."""
+        """A compressed file is decoded in chunks, normally one for each task. If a task has
+        several, as on Spark, this is the index of the chunk from which the current block of records
+        comes."""
         self.input_bytes = 0
         """How many bytes of the input files the last task has consumed, counted before
         decompression."""
@@ -63,8 +65,9 @@ class TaskInput:
         bytes(8 * BLOCK_BYTES)
 
     def blocks(self, task: Map, block_bytes: int) -> Iterator[Block]:
-        """Yield the blocks of records of a map task. `block_bytes` is their size, except for a
-        chunk of a sequentially read file, whose blocks have a fixed size."""
+        """Yield the input of a map task as blocks of records, of about `block_bytes` each. That
+        argument is ignored for a large file that is decoded sequentially, such as a gzip file,
+        because all workers must cut it into the same blocks."""
         self.file_number, self.input_bytes, self.is_last = 0, task.end - task.start, False
         self.documents.threads.count = 1
         if task.files:
@@ -81,10 +84,10 @@ class TaskInput:
         check_unchanged(task.path, task.identity)
 
     def count_range(self, task: Map) -> None:
-        """Report an uncompressed text file as one read document, if this task covers the file's
-        first byte.
+        """Count the uncompressed text file of `task` as one document for the job's summary. Of the
+        tasks that share a file, only the one that covers its first byte counts it.
 
-        This is a separate method because a compiled kernel may read the task's byte range without
+        This is a separate method because compiled code may read the task's byte range without
         calling `blocks`.
         """
         if not task.start and self.documents.counts_documents:
@@ -103,8 +106,9 @@ class TaskInput:
             self.documents.reading.note(count_note(kind, READ, count))
 
     def share(self, task: Map, path: str) -> None:
-        """Decode the chunk of a large compressed file that `task` covers, and write it to a new
-        file at `path`. Another worker then reads that file as the `buffer_path` of its task."""
+        """Decode the part of a large compressed file that `task` covers, and write its records to a
+        new file at `path`. The worker that runs the task then reads that file (the task's
+        `buffer_path`), and need not decompress the input itself."""
         with open(path, "xb", buffering=0) as file:
             chunk_files.write_blocks(file.fileno(), self._decode(task))
             chunk_files.write_end(file.fileno(), self.input_bytes, self.is_last)
@@ -159,8 +163,9 @@ class TaskInput:
         self.input_bytes, self.is_last = cursor.position - before, cursor.has_ended
 
     def _read_buffer(self, task: Map) -> Iterator[Block]:
-        """Yield the blocks of a chunk from the buffer file that another worker has written. If that
-        file is missing or damaged, decode the remaining blocks from the input itself."""
+        """Yield the blocks of records that another worker has decompressed for this task, from the
+        file `task.buffer_path`. If that file is missing or damaged, decode the remaining blocks
+        from the input itself."""
         count = 0
         for item in chunk_files.take_blocks(task.buffer_path):
             self.documents.reading.beat()
@@ -173,8 +178,8 @@ class TaskInput:
 
 
 class _Cursor:
-    """An input file that is being decoded sequentially, chunk by chunk. `number` is the number of
-    the next chunk."""
+    """An input file, such as a gzip file, that is being decoded from start to end, one map task's
+    share (a *chunk*) at a time. `number` is the number of the next chunk."""
 
     def __init__(self, documents: DocumentReader, task: Map, shared: str) -> None:
         self.entry, self.number, self.has_ended = _input_of(task), 0, False

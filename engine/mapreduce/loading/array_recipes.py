@@ -34,7 +34,8 @@ def is_plain_array(value: Any) -> bool:
     """Return whether a value is a NumPy array that a worker can re-create by allocating an array
     and filling in the items.
 
-    It must not be empty, have Python objects in structured fields, or customize how it is pickled.
+    The answer is False if the array is empty, has Python objects in structured fields, or
+    customizes how it is pickled.
     """
     if not is_array(value) or not value.nbytes or (value.dtype.hasobject and value.dtype != "O"):
         return False
@@ -43,7 +44,8 @@ def is_plain_array(value: Any) -> bool:
 
 
 def sent_recipe(value: Any, regions: Regions, *, can_map: bool) -> Recipe | str:
-    """Return the recipe (the calls) with which a worker re-creates an object of any type.
+    """Return the calls with which a worker re-creates an object of any type, or the object's name
+    if it is pickled as a global.
 
     `can_map` is True if workers run on this host, and so can map the same files. Raises
     MemoryNotShared, or any exception that the object's own pickling methods raise.

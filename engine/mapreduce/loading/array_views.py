@@ -31,8 +31,12 @@ class ViewLayout(Record):
 
 
 Views = dict[int, tuple[int, ViewLayout]]
-"""Maps each NumPy view to the number of its base array and to its position in that base. The key is
-the view's `id` in the program, and its group number (see `shared_objects`) when it is sent."""
+"""Says for each NumPy view which array owns its memory (a number for that base array), and where in
+that array the view lies.
+
+In the program, the key is the view's `id`. For a worker, the key is the number that
+`shared_objects` has given to the view.
+"""
 
 
 def array_positions(objects: list[Any]) -> list[int]:
@@ -63,8 +67,13 @@ def is_copied_on_write(owners: Iterable[Any]) -> bool:
 
 
 def find_views(arrays: Iterable[Any]) -> Views:
-    """Find the arrays that share their memory with another one of `arrays`, and return their
-    layouts by `id`. Arrays in mapped files or shared memory are left out."""
+    """Find those of the NumPy `arrays` that share their memory with another one of them. Return a
+    dict from the `id` of each to (a number for the array that owns the memory, its position in that
+    array).
+
+    Arrays in mapped files or shared memory are left out, and so are those that a worker could not
+    re-create as views.
+    """
     families: dict[int, dict[int, Any]] = defaultdict(dict)
     for array in arrays:
         families[id(base_of(array))][id(array)] = array
@@ -79,7 +88,8 @@ def find_views(arrays: Iterable[Any]) -> Views:
 
 
 def base_of(array: Any) -> Any:
-    """Return the base of a view, or the array itself if it is no view."""
+    """Return the NumPy array that owns the memory of a view, such as `table` for `table[3]`, or the
+    array itself if it is no view."""
     return next(filter(is_array, reversed(owners_of(array))))
 
 

@@ -80,12 +80,12 @@ class _JobCode:
         self._is_step = bool(step)
 
     def collect(self, *, prefers_import: bool) -> Collector:
-        """Choose how workers get the job's module, and collect what they need for that.
+        """Decide whether workers import the job's module or are sent its contents, and collect the
+        code and values that they need in that case.
 
-        An ordinary module is always imported. A script is normally rebuilt from code and values
-        that the program sends. If one of these cannot be sent, the script is imported instead, if
-        possible, since the import creates that value in the worker. With `prefers_import`, a script
-        is imported whenever that is possible.
+        An ordinary module is always imported. Of a script, the contents are normally sent. But
+        workers import the script, if they can, in two cases: `prefers_import` is set, or one of its
+        values cannot be sent, so that only an import can create it.
         """
         name = self._module.__name__
         if name.startswith(JOB_PREFIX) or not must_rebuild(name):
@@ -135,7 +135,8 @@ class _JobCode:
         return found
 
     def _send_class(self, found: Collector) -> None:
-        """Add the job's class with its code, and the dataclasses that its input may hold."""
+        """Add the job's class with its code to `found`, so that it is sent to workers. If the job's
+        input may hold instances of dataclasses, add the dataclasses of its module too."""
         found.add_class(self._cls, by_name=False)
         if self._is_step or self._reads_pairs:
             _add_dataclasses(found, self._module)
@@ -163,8 +164,9 @@ def _seed_in_workers(cls: type[Job], found: Collector) -> None:
 
 
 def _remade(found: Collector) -> dict[str, str]:
-    """Return the variables that cannot be sent, and that workers create by their own import
-    instead.
+    """Return the job's variables that cannot be sent, such as open connections, and that each
+    worker creates anew by importing their module. Those that the job initializes on first use are
+    left out.
 
     Each key is the name by which code refers to such a variable, and its value is the full dotted
     name, as in {"db": "Count.db"}.
@@ -181,8 +183,11 @@ def _remade(found: Collector) -> dict[str, str]:
 
 
 def _possibly_changed(found: Collector) -> list[str]:
-    """Return the variables that workers create by their own import, and that code outside the job
-    also uses. That code may have changed them in ways that workers will not see."""
+    """Return the names of the variables that may have another value in workers than in the program.
+
+    These variables cannot be sent, so each worker creates them anew by importing their module. Code
+    outside the job uses them too, and may have changed them since the program's import.
+    """
     remade = _remade(found)
     if not remade:
         return []
@@ -224,8 +229,8 @@ def must_rebuild(name: str) -> bool:
 
 
 def _add_dataclasses(found: Collector, module: ModuleType) -> None:
-    """Add the dataclasses of a module, since the job's input may hold instances of them, which are
-    decoded by the name of their class."""
+    """Add the dataclasses of a module to `found`, so that they are sent to workers. The job's input
+    may hold instances of them, and a worker decodes these by the name of their class."""
     variables = set(map(id, vars(module).values()))
     for cls in all_classes():
         if "__dataclass_fields__" in vars(cls):
@@ -235,8 +240,9 @@ def _add_dataclasses(found: Collector, module: ModuleType) -> None:
 
 
 def _add_script_definitions(found: Collector) -> None:
-    """If the job seems to unpickle objects, and workers do not import the main script, add all
-    classes and functions of that script. A saved model may refer to any of them by name."""
+    """Add all classes and functions of the main script to `found`, so that they are sent to
+    workers. This is done only if the job seems to unpickle objects, and workers do not import that
+    script. A pickled object may refer to any of them by name."""
     if not found.is_rebuilt("__main__") or _LOADERS.isdisjoint(found.names):
         return
     script = sys.modules["__main__"]
@@ -246,7 +252,8 @@ def _add_script_definitions(found: Collector) -> None:
 
 
 def _check_sendable(found: Collector) -> None:
-    """Raise NotForWorkers if a value cannot be sent, or if all of them are too large."""
+    """Raise NotForWorkers if a value that the job needs cannot be sent to workers, or if the values
+    that workers always set have more than `STATE_BYTES_MAX` bytes in total."""
     for name, kind in found.failures:
         if kind.__module__.startswith(("pyspark", "py4j")):
             raise NotForWorkers(

@@ -65,8 +65,8 @@ ATTRIBUTES_DEPTH_MAX = 5
 """If an object cannot be sent as a whole, its attributes are sent one by one, and so on
 recursively. This is the maximum depth of that recursion."""
 _DATA_PACKAGES = ("builtins", "collections", "numpy")
-"""Packages of plain data types, whose equal objects are encoded as equal bytes. That does not hold
-for many other objects, such as trained models."""
+"""Packages of plain data types, whose equal objects are encoded as equal bytes, and so can be
+compared by a hash. That does not hold for many other objects, such as trained models."""
 _Action = Literal["visit", "variable", "optional", "namespace", "attributes", "registration"]
 """The kinds of work that the collector does at most once for each object. They are part of the keys
 of `Collector._done`."""
@@ -124,20 +124,20 @@ class Collector:
         """The work that is already done, as keys of the form (action, `id` of the object, detail).
         The value is the object itself, which keeps its `id` from being reused."""
         self._unsent: list[tuple[str, str]] = []
-        """Module and dotted name of each variable in `values` that could not be encoded
-        completely."""
+        """Module and dotted name of each variable of a module that workers import, if its value is
+        too large to send or has parts that cannot be encoded."""
         self._objects = {ASSIGNMENTS_KEY: self.encoder.objects}
-        """For each encoder, the list of the objects that it has written. The lists are compared to
-        find the objects that several variables share. They have the same keys as `Sharing.links`.
-        """
+        """The objects inside the encoded variables, which are compared to find those that several
+        variables share. Each variable in `values` has a list of its own, and all `assignments` have
+        one list together. The keys are those of `Sharing.links`."""
 
     @cached_property
     def assignments(self) -> list[tuple[str, list[bytes]]]:
-        """Return the encoded assignments that a worker performs, each as a name and a list of byte
-        chunks.
+        """Return the variables that a worker sets without comparing them with its own values. Each
+        is (its name, the encoded assignment as a list of byte chunks).
 
-        Unless they are for a digest, a header comes first, which says which objects the variables
-        share.
+        Unless the bytes are only meant to be hashed, the first item is a header that says which
+        objects the variables share.
         """
         if self._purpose is Purpose.DIGEST:
             return self._assignments
@@ -192,8 +192,9 @@ class Collector:
         return is_first
 
     def _is_user_code(self, module: str) -> bool:
-        """Return whether a module is the user's or is rebuilt in workers. The collector follows the
-        functions of such modules, but not those of libraries."""
+        """Return whether the functions of a module are searched for the variables that they use.
+        That is so for the user's modules, and for all modules whose contents are sent because
+        workers do not import them. Libraries are not searched."""
         return is_user_module(module) or self.is_rebuilt(module)
 
     # --- classes that no variable leads to ---
@@ -202,8 +203,9 @@ class Collector:
         return self._is_user_code(cls.__module__) or self.encoder.is_defined_here(cls)
 
     def _add_subclasses(self) -> bool:
-        """If the job calls `__subclasses__`, add the subclasses of the user's classes that were
-        found so far. Return whether any of them was new."""
+        """If the job calls `__subclasses__`, collect the subclasses of the user's classes that it
+        is so far known to use. Return whether any of these subclasses had not been collected
+        before."""
         if "__subclasses__" not in self.names:
             return False
         classes = [value for value in self._done.values() if issubclass(type(value), type)]
@@ -251,7 +253,9 @@ class Collector:
     # --- code ---
 
     def _visit(self, value: Any) -> None:
-        """Add the variables that an object uses, and queue the objects that it leads to."""
+        """Collect what one module, class, function or other object of the job needs in a worker:
+        add the variables that it uses, and queue the classes and functions that it refers to. Each
+        object is visited only once."""
         if not self._first_time("visit", value):
             return
         for recipe in hidden_state(value):
@@ -336,7 +340,8 @@ class Collector:
             self._add_names(module, references.names)
 
     def _add_names(self, module: Any, names: list[str]) -> None:
-        """Add those attributes of a module, and of its submodules, whose names are in `names`."""
+        """Add to the variables that are sent to workers those attributes of a module, and of its
+        submodules, whose names are in `names`."""
         if not issubclass(type(module), ModuleType):
             return
         for name in names:
@@ -367,11 +372,11 @@ class Collector:
             self._add(home, path, value)
 
     def _add_attribute(self, module: ModuleType, name: str, *rest: str) -> None:
-        """Add the variable `name` of a module; `rest` are the attributes that the job reads from
-        it.
+        """Add the global `name` of a module to the variables that are sent to workers. `rest` is
+        the chain of attributes that the job reads from it, such as `b, c` for `module.name.b.c`.
 
-        If the module is a library, the variable is added only if it is a submodule, or if the
-        program has monkey-patched that variable.
+        If the module is a library, the global is added only if it is a submodule, or if the program
+        has monkey-patched it.
         """
         value = vars(module)[name]
         if self._is_user_code(module.__name__):
@@ -394,11 +399,9 @@ class Collector:
         return type(value).__module__ == "unittest.mock"
 
     def _add_whole_module(self, value: Any) -> None:
-        """If `value` is one of the user's modules, add all its public variables as optional.
-
-        This is for a job that uses the module as a whole, as in `getattr(config, name)`, and so may
-        read any of them.
-        """
+        """If `value` is one of the user's modules, send all its public variables to workers, as far
+        as they can be sent. This is for a job that uses the module as a whole, as in
+        `getattr(config, name)`, and so may read any of them."""
         if type(value) is ModuleType and self._is_user_code(value.__name__):
             for name in _public_names(vars(value)):
                 self._add(value, name, vars(value)[name], is_optional=True)
@@ -406,27 +409,35 @@ class Collector:
     # --- variables ---
 
     def _add(self, home: Any, path: str, value: Any, *, is_optional: bool = False) -> None:
-        """Add a variable unless it was already added. A variable that was added as optional is
-        added a second time if the job turns out to require it."""
+        """Encode the variable with the dotted name `path` in `home`, a module or a dict of globals,
+        unless that was already done.
+
+        With `is_optional`, it is no error if the variable cannot be sent. If the job later turns
+        out to require it, it is encoded a second time.
+        """
         if self._is_done("variable", home, path):
             return
         if self._first_time("optional" if is_optional else "variable", home, path):
             self._set(home, path, value, is_optional)
 
     def _set(self, home: Any, path: str, value: Any, is_optional: bool = False) -> None:
-        """Encode a variable. It goes into `values` if workers import its module, and so have a
-        value of their own to compare with the program's. Otherwise, or if it refers to code that
-        workers do not import, it goes into `assignments`."""
+        """Encode the variable with the dotted name `path` in `home`, a module or a dict of globals.
+
+        If workers import `home`, the variable goes into `self.values`, which workers compare with
+        their own values. It goes into `self.assignments`, which workers always set, if they do not
+        import `home`, or if the value refers to code that they do not import.
+        """
         is_imported = not isinstance(home, dict) and not self.is_rebuilt(home.__name__)
         if is_imported and self._set_imported(home, path, value, is_optional):
             return
         self._assign(home, path, value, is_optional=is_optional)
 
     def _set_imported(self, home: ModuleType, path: str, value: Any, is_optional: bool) -> bool:
-        """Add a variable of a module that workers import to `values`, and return True.
+        """Encode a variable of `home`, a module that workers import, so that they can compare it
+        with their own value. Store it in `self.values`, and return True.
 
-        Returns False without adding it if the value refers to code that workers do not import. The
-        caller must then send it as an assignment.
+        Returns False without storing it if the value refers to code that workers do not import. The
+        caller must then send it with `_assign`.
         """
         referred: list[Any] = []
         variable, encoder = encode_variable(value, self._own_module, referred.append, self._purpose)
@@ -464,11 +475,13 @@ class Collector:
         self._assign({}, name, value, is_optional=is_optional)
 
     def _assign(self, home: Any, path: str, value: Any, *, is_optional: bool = False) -> None:
-        """Encode an assignment that makes a worker set the variable `path` of `home` to `value`.
+        """Encode an assignment that makes a worker set the variable with the dotted name `path` to
+        `value`.
 
-        The functions and classes in the value that workers cannot import are encoded with it.
-        `home` is None if the value is the job's class. A required value that cannot be sent is
-        noted in `failures`.
+        `home` is the module or dict that holds the variable, or None if the value is the job's
+        class. The functions and classes in the value that workers cannot import are encoded with
+        it. If the value cannot be sent, that is recorded in `failures`, unless `is_optional` is
+        set.
         """
         try:
             alias = self._imported_as(value, [type(value).__module__])
@@ -485,10 +498,10 @@ class Collector:
             self.encoder.local_objects.clear()
 
     def _imported_as(self, value: Any, modules: list[str]) -> Recipe | None:
-        """Look for `value` among the globals of those `modules` that are the user's and that
-        workers import.
+        """Try to let workers get `value` from a module that they import, instead of sending a copy.
 
-        If it is there, add that global, and return a recipe that reads it in the worker. Otherwise
+        If one of `modules` is the user's, is imported by workers, and has `value` as a global, add
+        that global to the job's variables, and return the call that reads it in a worker. Otherwise
         return None.
         """
         for module in filter(is_user_module, modules):
@@ -534,12 +547,14 @@ def _class_attributes(cls: type) -> dict[str, Any]:
 
 
 def _settable_attributes(value: Any, is_sent: bool) -> dict[str, Any]:
-    """Return the attributes and closure variables of an object that are sent one by one, so that a
-    worker can set them on its own instance of the object.
+    """Return the attributes of an object that must be sent as variables of their own, by name. A
+    worker sets them on its own instance of the object.
 
-    `is_sent` is True if the object was encoded completely. The result is then empty, unless the
-    object is a function: a function is encoded by its name alone, so its attributes and closure
-    must still be sent.
+    * For a user's function, these are its attributes and closure variables, because the function
+      itself is encoded by its name alone.
+    * For a user's class, an instance of one or a namespace, they are its attributes, but only if it
+      could not be encoded completely (`is_sent` is False).
+    * For other objects, the result is empty.
     """
     if isinstance(value, (staticmethod, classmethod)):
         value = value.__func__

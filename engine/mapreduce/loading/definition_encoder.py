@@ -149,11 +149,11 @@ class DefinitionEncoder(Encoder):
         ]
 
     def _singleton(self, value: Any) -> tuple[str, str] | None:
-        """Return the module and name under which a worker finds an object that must not be copied,
-        or None.
+        """If an object must keep its identity, and so must not be copied, return the module and
+        name under which a worker finds it. Otherwise return None.
 
-        Besides the singletons of libraries, this finds a sentinel made by `object()` in any module
-        that workers import.
+        Such objects are the globals of libraries, like `os.environ`, and sentinels made by
+        `object()` in any module that workers import.
         """
         if type(value) is not object:
             return super()._singleton(value)

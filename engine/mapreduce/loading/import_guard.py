@@ -124,11 +124,9 @@ class ImportGuard:
     # --- functions that work differently during the import ---
 
     def _replace(self, owner: Any, name: str, guarded: Callable[..., Any]) -> None:
-        """Replace the function `owner.name` until the guard exits.
-
-        Calls that the top level of a user's file causes go to `guarded(original, ...)`. All other
-        calls go to the original function.
-        """
+        """Patch the function `owner.name` until this context manager exits. If the top-level code
+        of a user's file causes a call, `guarded(original, ...)` is called instead. All other calls
+        go to the original function."""
         original = getattr(owner, name)
 
         @wraps(original)
@@ -209,8 +207,9 @@ class ImportGuard:
         return is_device or is_cache or is_own or self._is_private(path)
 
     def _watch_writers(self, module: CodeType) -> None:
-        """Start checking every function call if the user's files mention one of the library
-        functions in `_WRITERS`. The check uses a profiler and is slow, so it is off otherwise."""
+        """Start checking every function call if the user's files mention a library function that
+        writes data without causing an audit event (see `_WRITERS`). The check uses a profiler and
+        is slow, so it is off otherwise."""
         self._names.update(name for code in nested_code(module) for name in code.co_names)
         for package, pattern in _WRITERS.items():
             is_imported = any(name.startswith(package) for name in self._names)

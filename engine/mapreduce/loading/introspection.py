@@ -151,7 +151,8 @@ def unwrap_cache(value: Any) -> Any:
 
 
 def _last_column(function: FunctionType) -> int:
-    """Return the largest column at which an instruction of a function starts. It tells apart
+    """Return how far to the right a function's code reaches in its source file: the largest column
+    (offset in a line) at which one of its expressions or statements starts. This tells apart
     several lambdas on one line."""
     return max(column or 0 for _, _, column, _ in function.__code__.co_positions())
 
@@ -160,8 +161,12 @@ def definition_place(value: Any) -> str:
     """Return a short text that identifies an object across processes, such as `function
     clean:12:11`.
 
-    The text starts with the object's type. For a function, its name, line and column follow. For a
-    file that is open for reading, or a SQLite connection, the file's name follows.
+    The text starts with the object's type. What follows depends on the object:
+
+    * A function, or a wrapper of one: its name, its first line, and the largest column at which one
+      of its expressions or statements starts. The column tells apart lambdas on one line.
+    * A file that is open for reading, or a SQLite connection: the file's base name.
+    * A connection to an in-memory SQLite database: the number of rows that it has changed.
     """
     functions = [value] if isinstance(value, FunctionType) else wrapped_functions(value)
     places = [

@@ -46,8 +46,9 @@ def load_class(app: str, state_path: str = "", earlier: str = "") -> type[Job]:
     """Return the class of the job named `app`.
 
     `state_path` is the file with the variables that the user's program has sent, or "". For a step
-    of a pipeline, `earlier` describes the steps before it. Raises NotFoundError or UsageError, or
-    JobFailed if importing the job's module fails.
+    of a pipeline, `earlier` is JSON with the counters and output folders of the steps that have
+    already run. Raises NotFoundError or UsageError, or JobFailed if importing the job's module
+    fails.
     """
     cls = _restore_class(app, state_path) if state_path else find_job_class(app)
     if earlier:
@@ -58,8 +59,9 @@ def load_class(app: str, state_path: str = "", earlier: str = "") -> type[Job]:
 
 
 def _restore_class(app: str, state_path: str) -> type[Job]:
-    """Import or rebuild a job's module, apply the program's state from the file `state_path`, and
-    return the job's class."""
+    """Return the job's class in a worker, after giving the worker the code and variables that the
+    user's program has saved in the file `state_path`. The job's module is either imported, or
+    re-created from that file."""
     from engine.mapreduce.loading.program_state import read_state
 
     program = read_state(state_path)
@@ -185,10 +187,11 @@ def _convert_option(app: str, name: str, text: str, default: Any) -> Any:
 
 
 def is_native(cls: type[Job]) -> bool:
-    """Return whether a compiled kernel runs this job instead of its Python methods.
+    """Return whether this job is run by compiled code, as the built-in word count is, and not by
+    its Python methods.
 
-    The result is False if the user has subclassed a kernel's job and added methods or hooks, since
-    the kernel would not call them.
+    The result is False for a user's subclass of such a job if it sets `reduce`, has hooks, or
+    defines any method other than `__init__`, since the compiled code would not call these.
     """
     for base in cls.__mro__:
         if "native" in vars(base):
@@ -271,12 +274,12 @@ class _ImportEnded(BaseException):
 
 
 def end_import_of(job: type[Job] | str) -> None:
-    """Stop the engine's import of a job's file when the top level of that file calls `run`. Does
-    nothing if no such import is in progress.
+    """Keep a job from starting again if its file calls `run` while the engine imports that file.
 
-    The job's class is already defined at that point, and the import must not start the job again.
-    Raises UsageError if the job's module is being imported by its name, since that import cannot be
-    cut short.
+    If this thread is importing a job's file by its path, raise `_ImportEnded`, which ends the
+    import early; the job's class is already defined at that point. If it is importing the module of
+    the class `job` by name, raise UsageError, since that import cannot be cut short. Otherwise do
+    nothing.
     """
     modules = [module for thread, module in _importing.copy() if thread == get_ident()]
     if modules and modules[-1].startswith(JOB_PREFIX):

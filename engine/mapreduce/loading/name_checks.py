@@ -50,8 +50,9 @@ only given if the method takes a parameter `context` or `ctx`."""
 
 
 def check_names(cls: type[Job], where: str) -> None:
-    """Raise UsageError if a method is marked with `@hook` although no hook has its name, or if one
-    of the job's hooks is not a method that the engine can run."""
+    """Raise UsageError if a job marks a method with `@hook` whose name is not that of a hook (such
+    as `setup`), or if one of its hooks is not a plain method that the engine can call. `where`
+    begins the message."""
     hooks = hooks_of(cls)
     for name, member in own_members(cls):
         if name in hooks:

@@ -63,8 +63,9 @@ DEPTH_MAX = 1_000_000
 """Maximum nesting depth of an encoded value. It stops the encoder on an object whose `__reduce__`
 keeps returning new objects forever."""
 LocalObjects = dict[str, list[Any]]
-"""The objects of a value that cannot be sent, such as open files. The key is the description that
-`definition_place` returns, which is the same in the program and in a worker."""
+"""The objects inside a value that cannot be sent to workers, such as open files. They are listed
+under their `definition_place`, a short description that is the same in the program and in a worker.
+"""
 Parts = Iterator[Any]
 """A generator that encodes one object. It yields each object nested in it, and the encoder writes
 that one before it resumes the generator."""
@@ -111,14 +112,16 @@ class Op:
     CALL = 3
     """Pop a function and its `count` arguments, call it, and push the result. Operand: `count`."""
     STEP = 4
-    """Pop a function and its `count` arguments, and call `function(top, *arguments)` to complete
-    `top`, the object that is then on top of the stack. Operand: `count`."""
+    """Complete the object `top`, for example by setting its attributes: pop a function and its
+    `count` arguments, and call `function(top, *arguments)`. `top` lies below these on the stack,
+    and stays there. Operand: `count`."""
     GET = 5
     """Drop `count` items from the stack, and push an object that was created earlier. Operands:
-    `count`, and the object's index in the memo."""
+    `count`, and the object's index among all objects created so far."""
     NAME = 6
     """Import an object and push it. Operands: its module, its qualified name, and for a user's
-    function the `definition_place` that the imported one must have."""
+    function its position in the source (`definition_place`), which the imported function must have
+    too."""
     LOCAL = 7
     """Push the worker's own substitute for an object that could not be sent, such as an open file.
     Operands: its key in `LocalObjects`, and its index in the list under that key."""
@@ -128,9 +131,9 @@ class Op:
 
 
 class _Unfinished(Record):
-    """An entry of the encoder's stack: an object that is still being written. It records the
-    lengths of the output, the memo and the object list at its start, so that they can be rolled
-    back."""
+    """An entry of the encoder's stack: an object that is still being written. It records how much
+    output and how many objects the encoder had when it began this object, so that it can roll back
+    if the object cannot be encoded."""
 
     parts: Parts
     value: Any
@@ -162,8 +165,8 @@ class Encoder:
         them."""
         self._own_module, self._on_reference = own_module, on_reference
         self._memo: dict[int, tuple[int, Any]] = {}
-        """The memo index and the object itself, by `id`, for each object already written. Holding
-        the object keeps its `id` from being reused."""
+        """Maps the `id` of each object already written to (the index by which `Op.GET` refers to
+        it, the object). Holding the object keeps its `id` from being reused."""
         self._chunks: list[Any] = []
         self._stack: list[_Unfinished] = []
         """The objects that are being written, outermost first. An explicit stack avoids Python's
@@ -234,11 +237,11 @@ class Encoder:
         self._chunks += b"\xc6" + len(data).to_bytes(4), data
 
     def _write_new(self, value: Any, pushed: int, *operation: Any, may_share: bool = True) -> bool:
-        """Write the operation that creates `value`, add the value to the memo, and return True.
+        """Write the `operation` that makes the decoder create `value` from the last `pushed` items
+        of its stack, and return True. Later occurrences of the value will refer to that object.
 
-        The operation consumes the last `pushed` items of the decoder's stack. If the value was
-        already created through a reference cycle, drop those items, refer to the existing object,
-        and return False.
+        If a reference cycle has caused the value to be written already, return False instead. The
+        decoder is then made to drop those items, and to use the existing object.
         """
         if id(value) in self._memo:
             self._write(Op.GET, pushed, self._memo[id(value)][0])
@@ -522,10 +525,11 @@ class Decoder:
         return dict(zip(atoms[: len(content)], atoms[len(content) :], strict=True))
 
     def _find(self, module: str, path: str, place: str = "") -> Any:
-        """Import the object `path` from `module`, where "" means the job's module.
+        """Import and return the object with the dotted name `path` from `module`, where "" means
+        the job's module. Raises LookupError if it does not exist.
 
-        Raises LookupError if it does not exist, or if it is a function whose source position
-        differs from `place`, its position in the program.
+        For a user's function, `place` is its position in the source as the user's program has seen
+        it. LookupError is also raised if the imported function has another position.
         """
         found: Any = import_module(module) if module else self._job
         for name in filter(None, path.split(".")):

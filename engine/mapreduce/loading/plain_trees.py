@@ -22,8 +22,8 @@ ATOMS = {type(None), bool, int, float, str, bytes}
 ITEMS_MIN = 1000
 DEPTH_MAX = 8
 SHARED_TUPLE_MAX = 4
-"""A tuple of at most this length may occur several times in a tree, unlike other containers. Short
-tuples are often constants that many rows share."""
+"""`pack_tree` refuses data in which one container object occurs twice, except for tuples of at most
+this length. Short tuples are often constants that many rows share."""
 _KINDS = {*ATOMS, dict, list, tuple}
 _TUPLE = msgpack.ExtType(0, b"")
 """Marker that comes first in a msgpack array which encodes a tuple, and not a list."""
@@ -108,10 +108,11 @@ def _pack(value: Any) -> bytes:
 
 
 def unpack_tree(data: bytes, link_all: Callable[[list[Any]], bool]) -> Any:
-    """Decode the container that `pack_tree` has encoded.
+    """Decode the nested container that `pack_tree` has encoded.
 
-    `link_all` is called with the objects of each depth, and replaces each duplicate of a shared
-    object by the one that the worker already has; see `Linker.link_all`.
+    Decoding creates a separate object for each reference, even where the program has only one. So
+    `link_all` is called with the list of the objects at each depth. It must replace such duplicates
+    in that list, and return whether it has replaced any; see `Linker.link_all`.
     """
     value = msgpack.unpackb(
         data,

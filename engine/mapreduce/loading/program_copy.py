@@ -148,10 +148,11 @@ class ProgramCopy:
                 )
 
     def fork(self, title: str, run: Callable[[], None]) -> Fork:
-        """Fork the zygote, the process from which all workers are forked, and call `run` in it.
+        """Fork this program, and call `run` in the child: the *zygote*, from which all workers are
+        forked.
 
-        A second call replaces a zygote that was killed. It raises NotForWorkers if the program has
-        meanwhile started a thread that a fork would lack.
+        Call this again to replace a zygote that was killed. That call raises NotForWorkers if the
+        program has meanwhile started a thread, which the fork would lack.
         """
 
         def run_in_copy() -> None:
@@ -177,8 +178,8 @@ class ProgramCopy:
             )
 
     def _enter_worker(self, node: int) -> type[Job]:
-        """Set up a newly forked worker: restore the program's process state, and prepare the
-        worker's own random numbers. Return the job's class."""
+        """Set up the newly forked worker number `node`: restore the program's process state, and
+        prepare the worker's own random numbers. Return the job's class."""
         self._process.restore()
         self._random.enter_worker(node if self._workers > 1 else 0)
         return self._cls

@@ -240,8 +240,12 @@ class _ImportedVariables:
         return _find_owner(import_module(module) if module else self._job, path)
 
     def _keep(self, module: str, path: str, variable: Variable) -> bool:
-        """Return whether the worker's own value of a variable matches the program's, and so can be
-        kept. If it can, other variables that share objects with it will use the worker's objects.
+        """Return whether a worker can keep the value that its own import has given to a variable,
+        because it equals the program's (`variable`). If the program could send neither the value
+        nor its hash, having the same type is enough.
+
+        If the value is kept, variables that share objects with it in the program will share them
+        with the worker's value.
         """
         key = variable_key(module, path)
         value = get_attribute(*self._owner(module, path))
@@ -284,8 +288,11 @@ class _ImportedVariables:
 
 
 def _check_optional(path: str, variable: Variable) -> None:
-    """Handle a variable that the worker could not set: raise NotForWorkers, unless the variable is
-    optional. A value that was too large to send always raises."""
+    """Raise NotForWorkers for a variable that the worker could not set to the program's value.
+
+    No error is raised if the job can run without it (`variable.is_optional`), except when the
+    reason is that the value was too large to send.
+    """
     if variable.digest:
         raise NotForWorkers(
             f"uses {path}, a value of type {variable.kind} and over {SENT_BYTES_MAX >> 20} MB "
@@ -331,7 +338,8 @@ def _setting(name: str) -> Iterator[None]:
 
 
 def encode_state(program_state: ProgramState) -> bytes:
-    """Return the content of the state file. Equal states have equal bytes."""
+    """Encode a `ProgramState` as the bytes of the file that workers read. Equal states have equal
+    bytes."""
     data: bytes = msgpack.packb(list(program_state), unicode_errors="surrogateescape")
     return data
 

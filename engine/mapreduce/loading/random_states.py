@@ -84,16 +84,21 @@ class RandomStates:
         self._states = {one: one.getstate() for one in seeded if hasattr(one, "getstate")}
 
     def diverges(self, generator: Any, workers: int) -> bool:
-        """Return whether the program has seeded this generator, and some worker will nevertheless
-        draw other numbers from it than the program would."""
+        """Return whether some worker will draw other numbers from a seeded generator than the
+        program would. That is so if there are several `workers`, or if an earlier job has used the
+        generator. The answer is False if the program has not seeded it."""
         if generator not in self._earlier_jobs:
             return False
         return workers > 1 or self._earlier_jobs[generator] > 0
 
     def enter_worker(self, number: int) -> None:
-        """Prepare the random generators in worker `number`, before it creates the job. Those that
-        the program has not seeded get a new seed now. Those that it has seeded are registered for
-        `diverge`, except in the first worker of the first job."""
+        """Prepare the random generators in the worker with this `number`, before it creates the
+        job.
+
+        Generators that the program has not seeded get a new seed now. Those that it has seeded keep
+        their state until `diverge` reseeds them after the job's `setup`. Only worker 0 of the
+        program's first job never reseeds them, and so continues the program's sequence.
+        """
         for generator, state in self._states.items():
             generator.setstate(state)
         for generator in self._generators:

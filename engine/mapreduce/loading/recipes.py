@@ -116,11 +116,11 @@ def object_recipe(value: Any) -> Recipe | str:
 
 
 def sharing_recipe(value: Any) -> Recipe | str:
-    """Return the recipe (the calls) that re-creates an object, such that other variables can still
-    share a dict that belongs to the object.
+    """Return the calls that re-create an object, like `object_recipe`, but without copying a dict
+    that another variable may refer to as well.
 
-    That dict is the object's `__dict__`, or the dict behind a view such as `d.keys()`.
-    `object_recipe` would copy its items, whereas this recipe refers to the dict itself.
+    That dict is the object's `__dict__`, or the dict behind a view such as `d.keys()`. If `x =
+    obj.__dict__` in the program, then `x is obj.__dict__` also holds in a worker.
     """
     kind = type(value)
     if kind in _DICT_VIEWS:
@@ -143,8 +143,9 @@ def _sets_own_dict(step: Step, value: Any) -> bool:
 
 
 def set_dict(made: Any, attributes: dict[str, Any]) -> None:
-    """Make `attributes` the `__dict__` of a new object. If the object's constructor has already set
-    attributes, or its class forbids that, copy the items instead."""
+    """Make the dict `attributes` itself the `__dict__` of the new object `made`. If the object
+    already has attributes, or its class does not allow replacing `__dict__`, copy the dict's items
+    instead."""
     if not vars(made):
         with suppress(AttributeError, TypeError):  # some compiled classes do not allow it
             object.__setattr__(made, "__dict__", attributes)

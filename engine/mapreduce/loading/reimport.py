@@ -145,10 +145,12 @@ class Script:
         return path.partition(".")[0] in classes | _names(self._statements)
 
     def names_outside_import(self, *, is_imported: bool) -> set[str]:
-        """Return the variable and attribute names in the top-level code that only the program runs.
+        """Return the variable and attribute names in that part of the file's top-level code which
+        the program runs, but workers do not.
 
-        If workers import the file, that is the code under `if __name__ == "__main__"`. Otherwise it
-        is all top-level code except the definitions of functions and classes.
+        If workers import the file (`is_imported`), that part is the code under `if __name__ ==
+        "__main__"`. Otherwise it is all top-level code except the definitions of functions and
+        classes.
         """
         skipped = self._guards if is_imported else self._guards + self._statements
         nodes = list(_walk(skipped))

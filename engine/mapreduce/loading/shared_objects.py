@@ -42,8 +42,9 @@ _UNSHARED_REFERENCES = next(map(sys.getrefcount, [object()])) + 1
 """The reference count that `ObjectList.candidates` sees for an object which only one container
 holds. An object with a higher count may be shared."""
 _INTERNED = 1
-"""The group number that marks an interned string. The worker interns it too, so that it is the same
-object as an equal constant in the worker's code."""
+"""The number that `Sharing` gives to every interned string, instead of a number of its own. The
+worker interns such a string too, so that it is the same object as an equal constant in the worker's
+code."""
 
 
 class ObjectList:
@@ -53,11 +54,13 @@ class ObjectList:
     def __init__(self, *objects: Any) -> None:
         self.items = list(objects)
         self._bulk: list[range] = []
-        """The ranges of `items` that hold the contents of very large tables (see
-        `BULK_ITEMS_MIN`)."""
+        """The ranges of `items` that hold the contents of containers with `BULK_ITEMS_MIN` or more
+        items."""
 
     def add_cells(self, cells: Collection[Any]) -> None:
-        """Append the items of a container, or all objects at one depth of a nested table."""
+        """Append `cells`, which are the items of a container, or all objects at one depth of a
+        nested container. If there are `BULK_ITEMS_MIN` or more, their range is recorded in `_bulk`.
+        """
         if len(cells) >= BULK_ITEMS_MIN:
             self._bulk.append(range(len(self.items), len(self.items) + len(cells)))
         self.items += cells
@@ -68,9 +71,11 @@ class ObjectList:
         self._bulk = [span for span in self._bulk if span.start < size]
 
     def candidates(self) -> tuple[list[int], list[int]]:
-        """Return the indexes of the objects that may be shared, judging by their reference counts.
+        """Return the indexes of the objects to which more than one reference may lead, judging by
+        their reference counts.
 
-        The first list has those outside of very large tables, and the second those inside.
+        The result is two lists. The second has the items of very large containers (`BULK_ITEMS_MIN`
+        or more items), and the first has all other objects.
         """
         is_shared = map(gt, map(sys.getrefcount, self.items), repeat(_UNSHARED_REFERENCES))
         outside = list(compress(count(), is_shared))
@@ -95,13 +100,17 @@ class Sharing(Record):
     """For each encoder, two packed arrays of equal length: the indexes of its shared objects in
     decoding order, and the group number of each."""
     views: array_views.Views = {}  # noqa: RUF012
-    """For each group whose object is a NumPy view, the number of its base array and its position in
-    that base."""
+    """For each shared object that is a NumPy view, by the object's number: a number for the array
+    that owns its memory, and its position in that array."""
 
 
 def find_sharing(lists: Mapping[str, ObjectList]) -> Sharing:
-    """Find the objects that occur more than once in the lists of these encoders, and give each a
-    group number. Interned strings and NumPy views with a common base are recorded too."""
+    """Find the objects that occur more than once in `lists`, which has the objects that each
+    encoder has written. Number them, and return where each number occurs, so that a worker creates
+    each of them only once.
+
+    Interned strings, and NumPy arrays that share their memory, are recorded too.
+    """
     arrays = {key: array_views.array_positions(lists[key].items) for key in lists}
     views = array_views.find_views(view for key in lists for view in lists[key].at(arrays[key]))
     outside, inside = {}, {}
@@ -123,11 +132,11 @@ def find_sharing(lists: Mapping[str, ObjectList]) -> Sharing:
 
 
 def _cells_with_identity(objects: ObjectList, cells: list[int], named: dict[int, Any]) -> list[int]:
-    """Select the items of very large tables whose identity a worker must restore. `cells` has their
-    indexes in `objects`, and the result is a subset of it.
+    """Return those of the indexes `cells` whose objects must keep their identity in a worker.
+    `cells` are indexes into `objects`, and point to items of very large containers.
 
-    Containers and NaN are selected, and so are objects that also occur outside of such tables.
-    `named` has the latter, by `id`.
+    To save time, a plain string or number is selected only if it is NaN, or if its `id` is in
+    `named`, the objects that also occur outside of such containers. All other objects are selected.
     """
     return [
         position
@@ -145,15 +154,17 @@ def _is_interned(value: Any) -> bool:
 
 
 def _links(positions: list[int], groups: list[int | None]) -> tuple[bytes, bytes]:
-    """Pack the indexes of shared objects (`positions`) and their group numbers into two arrays. An
-    index whose group is None is not shared, and is left out."""
+    """Pack two parallel lists into the bytes of two arrays: the indexes of objects in decoding
+    order (`positions`), and the number that identifies each shared object (`groups`). An index
+    whose number is None is not shared, and is left out."""
     linked = array("I", compress(positions, groups))
     return linked.tobytes(), array("I", filter(None, groups)).tobytes()
 
 
 class SharedObjects:
-    """A worker's table of the objects that several references share, by group number. It is filled
-    while the program's variables are decoded."""
+    """A worker's table of the objects to which several references lead, by the number that the
+    program has given to each (its *group*). It is filled while the program's variables are decoded.
+    """
 
     def __init__(self, sharing: Sharing) -> None:
         self._sharing = sharing
@@ -162,14 +173,15 @@ class SharedObjects:
         """The arrays that hold the memory of views, by their number in `Sharing.views`."""
 
     def links(self, key: str) -> tuple[array[int], array[int]]:
-        """Return the indexes of the shared objects in the output of the encoder `key`, and the
-        group number of each."""
+        """Return where the output of one encoder has objects to which several references lead:
+        their indexes in decoding order, and the number that identifies each object. `key` is a key
+        of `Sharing.links`."""
         positions, groups = self._sharing.links.get(key, (b"", b""))
         return array("I", positions), array("I", groups)
 
     def resolve(self, group: int, made: Any) -> Any:
-        """Return the object to which all references with this group number must lead in the worker.
-        If there is none yet, the newly decoded object `made` is registered as that object."""
+        """Return the worker's single instance of the shared object with the number `group`. `made`
+        is a copy of it that was just decoded, which becomes that instance if there is none yet."""
         if group == _INTERNED:
             return sys.intern(made)
         if group in self._sharing.views and group not in self.by_group:
@@ -180,12 +192,13 @@ class SharedObjects:
         return self.by_group.setdefault(group, made)
 
     def adopt(self, key: str, objects: list[Any]) -> bool:
-        """Make the variables that are decoded later share objects with the worker's own value of
-        the variable `key`, as they do in the program. `objects` lists the objects in that value,
-        which must be equal to the program's.
+        """Register the objects of a variable whose value the worker keeps from its own import.
+        Variables that are decoded later will then share these objects wherever they do in the
+        program.
 
-        Returns False, and changes nothing, if the worker has separate objects where the program has
-        one.
+        `key` names the variable. Its value must equal the program's, and `objects` lists the
+        objects in it in the order of encoding. Returns False, and changes nothing, if the worker
+        has separate objects where the program has one.
         """
         try:
             with self.undone_on_error():
@@ -196,11 +209,13 @@ class SharedObjects:
         return True
 
     def _adopt(self, group: int, own: Any, *, is_whole: bool) -> None:
-        """Register the worker's own object as the shared object of a group. `is_whole` is True if
-        it is the variable's value itself, and not nested in it.
+        """Register `own`, an object from the worker's own import, as the shared object with the
+        number `group`. `is_whole` is True if it is a variable's value itself, and not nested in
+        one.
 
-        Raises _NotShared if the group already has a different object, or if the object is a NumPy
-        view that does not share its base as it does in the program.
+        Raises _NotShared if another object is already registered under that number, unless `own` is
+        a string, number or tuple nested in a value. It is also raised for a NumPy view that does
+        not share memory as it does in the program.
         """
         if group == _INTERNED:
             return

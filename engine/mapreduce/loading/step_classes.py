@@ -126,8 +126,9 @@ def _make_step(
 
 
 def _make_copy(pipeline: type[Pipeline], written: tuple[type[Job], ...]) -> type[Job]:
-    """Return an extra step for a pipeline that ends with a loop. It copies the pairs of the last
-    round to the output, in the format of the last step."""
+    """Return the class of an extra step for a pipeline that ends with a loop. The step copies the
+    pairs of the loop's last round to the pipeline's output. It formats them as the last of the
+    user's steps (`written`) does."""
     last = written[-1]
     attributes = _declared(pipeline, _OUTPUT_ATTRIBUTES) | {"options": _options(pipeline, last)}
     if attributes.get("total_order"):

@@ -88,7 +88,8 @@ class TableDigest:
 
     def _add_items(self, containers: list[Any], *readers: Callable[[Any], Iterable[Any]]) -> None:
         """Hash the length of each container, and queue their contents for hashing. Each of the
-        `readers`, such as `dict.keys`, yields one list of contents from all containers."""
+        `readers`, such as `dict.keys`, is called on every container, and its results are queued
+        together as one list."""
         self._add_atoms(list(map(len, containers)))
         for read in readers:
             self._columns.append(list(chain.from_iterable(map(read, containers))))

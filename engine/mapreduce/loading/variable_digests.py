@@ -177,8 +177,12 @@ class _VariableEncoder(DefinitionEncoder):
     # --- definitions ---
 
     def _reference(self, name: str, key: Any, content: Callable[[], Any]) -> tuple[str, str]:
-        """Return a name and a number that stand for `key`, a function, class or closure cell. The
-        first time that `key` is met, `content()` is queued to be hashed under that name."""
+        """Return the pair that is hashed in place of `key`, which is a function, class or closure
+        cell: its `name`, and a number that tells apart objects with the same name.
+
+        The first time that `key` is met, `content()` is queued to be hashed separately under that
+        name.
+        """
         namesakes = self._named.setdefault(name, {})
         if id(key) not in namesakes:
             namesakes[id(key)] = len(namesakes), key
@@ -211,8 +215,12 @@ class _VariableEncoder(DefinitionEncoder):
         return self._is_rebuilt(module.__name__)
 
     def _without_cell(self, step: Step) -> Step:
-        """If a step of a function's recipe sets a closure variable, return a step that only names
-        the variable, and queue its value to be hashed separately. Return other steps unchanged."""
+        """Keep the values of closure variables out of a function's own hash.
+
+        `step` is one of the calls that would re-create the function. If it sets a closure variable
+        other than `__class__`, return a step that has the variable's name instead of its value, and
+        queue the value to be hashed separately. Return other steps unchanged.
+        """
         if step.function is not recipes.set_cell or step.label == "__class__":
             return step
         cell, value = step.arguments
@@ -234,12 +242,12 @@ class _VariableEncoder(DefinitionEncoder):
     # --- data ---
 
     def _is_table(self, container: Any) -> bool:
-        """Return whether a container is to be hashed by `TableDigest`, which is faster for large
-        ones.
+        """Return whether a container is large enough to be hashed by `TableDigest`, which is faster
+        than hashing its items one by one.
 
-        The answer is False for a container inside another one that `TableDigest` is hashing. Its
-        items may refer back to the outer container, which would then be hashed again for each of
-        them.
+        A container that is nested in one which `TableDigest` is already hashing never qualifies.
+        Its items may refer back to the outer container, which would then be hashed again for each
+        of them.
         """
         return len(container) >= ITEMS_MIN and not self._is_in_table
 
@@ -276,8 +284,14 @@ class _VariableEncoder(DefinitionEncoder):
         return super()._copy(value)
 
     def _array_content(self, array: Any) -> Any:
-        """Return the data that represent a NumPy array in a digest: its location in its file if it
-        is memory-mapped, and otherwise a hash of its items."""
+        """Return the data to hash for a NumPy array. Normally that is a hash of its items, together
+        with its attributes.
+
+        The items are not read if the array is mapped from a file or from named shared memory. The
+        file's path and the array's position in it then take their place. For a read-only mapping,
+        the file's size and modification time are included too. They are not for a writable one,
+        since the job itself may write to it.
+        """
         attributes = {} if hasattr(array, "_mmap") else instance_attributes(array)
         region, offset = self._regions.find(array)
         if region is None or not region.has_lasting_name:
@@ -307,8 +321,8 @@ def _hash_items(array: Any) -> bytes:
 
 
 def _is_unreadable(value: Any) -> bool:
-    """Return whether an object that cannot be encoded may hold state which the digest misses. Open
-    files and SQLite databases on disk do not count, since the contents of files are never compared.
-    """
+    """Return whether an object that cannot be encoded, and so cannot be hashed, may hold state
+    whose change would go unnoticed. Open files and SQLite databases on disk do not count, since the
+    contents of files are never compared."""
     is_file = isinstance(value, io.IOBase) or bool(database_path(value))
     return not is_file and has_unknown_state(value)

@@ -15,8 +15,8 @@ _enter_copy: Callable[[int], type[Job]] | None = None
 
 
 def use_copied_class(enter: Callable[[int], type[Job]]) -> None:
-    """Make the workers that are forked from this process call `enter(node)` to get their job's
-    class, instead of loading it by name. `node` is the worker's number."""
+    """Make the workers that are forked from this process get their job's class by calling `enter`
+    with their worker number, instead of loading the class by name."""
     global _enter_copy
     _enter_copy = enter
 

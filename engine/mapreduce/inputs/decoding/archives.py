@@ -71,8 +71,8 @@ class TarArchive:
         """If not 0, consecutive small members are not yielded one by one, but together as one
         `BUNDLE` entry of up to this many bytes."""
         self.bundled: tuple[list[str], list[Entry]] = [], []
-        """The contents of the last `BUNDLE` entry: the names of its regular files, and its other
-        entries, such as links."""
+        """The contents of the last group of small members that `entries` has yielded as one
+        `BUNDLE`: the names of its regular files, and its other entries, such as links."""
         self.ignored_bytes = 0
         """Number of bytes that follow the end of the archive, and were ignored."""
 
@@ -133,12 +133,12 @@ class TarArchive:
         return entry
 
     def _scan_bundle(self) -> int:
-        """Find the next entries that fit into `bundle_bytes` together, so that they can be yielded
-        as one `BUNDLE`. Record their names in `bundled`, and return their total size, or 0 if there
-        are none.
+        """Look ahead for a run of small entries that fit into `bundle_bytes` together, so that
+        `entries` can yield them as one item. Record their names in `bundled`, and return how many
+        bytes of the archive they take, or 0 if there is no such run.
 
-        The last entry that would fit is left out and read singly, so that an error message can name
-        it.
+        The last entry that would fit is not included. It is read singly afterwards, so that an
+        error message can name it.
         """
         try:
             data = self._source.fill(self.bundle_bytes)

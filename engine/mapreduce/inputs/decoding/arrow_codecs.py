@@ -16,8 +16,8 @@ from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, DamagedInput, S
 from engine.mapreduce.inputs.file_types import HADOOP_CHUNK_MAX, HADOOP_LZ4, HADOOP_SNAPPY
 
 _LZ4_HEADER = b"\x04\x22\x4d\x18\x60\x70\x73"
-"""Header of an lz4 frame with independent blocks of up to 4 MiB and no checksums. It is put before
-a bare chunk of Hadoop, so that pyarrow can decode it."""
+"""Header of an lz4 frame with independent blocks of up to 4 MiB and no checksums. Hadoop stores lz4
+data without such a header, so this one is put before it to let pyarrow decode it."""
 
 
 def decompress_with_arrow(source: Source, name: str, beat: Callable[[], None]) -> Iterator[bytes]:

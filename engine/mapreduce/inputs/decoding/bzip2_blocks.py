@@ -35,8 +35,8 @@ _is_header = re.compile(rb"BZh[1-9]").fullmatch
 _SEGMENT_BYTES_MAX = 3 << 20
 """Upper bound of the size of one compressed block, which has at most 900,000 symbols of 20 bits."""
 _FALSE_MAGICS_MAX = 8
-"""How many accidental occurrences of a magic number are tolerated inside one block. By chance, one
-occurs in about 17 TB."""
+"""How often the 48-bit magic number that begins a bzip2 block may occur by chance inside one block,
+before the block counts as damaged. That happens once in about 17 TB."""
 _HELD_BYTES_MAX = 4 << 20
 """Limit of the decompressed data of one block that is kept in memory. A larger block is checked
 first, and decoded again when it is read.
@@ -130,8 +130,12 @@ def read_bzip2(
 
 
 def _read_stream(segments: _Decoded, beat: Callable[[], None]) -> Generator[bytes, None, bytes]:
-    """Yield the decompressed data of one bzip2 stream, whose header was already read. Return the
-    bytes that follow its end marker in the same segment."""
+    """Yield the decompressed data of one bzip2 stream, whose header was already read. `segments` is
+    the rest of the file, cut at each magic number.
+
+    Return the bytes between the stream's end marker and the next magic number, such as the header
+    of the next stream.
+    """
     crc = 0
     while True:
         segment, pieces = _next_of(segments)
@@ -152,11 +156,12 @@ def _read_stream(segments: _Decoded, beat: Callable[[], None]) -> Generator[byte
 
 
 def _read_block(segment: _Segment, pieces: Iterator[bytes], segments: _Decoded) -> Iterator[bytes]:
-    """Return the decompressed data of the block that starts with `segment`. `pieces` is the result
-    of `_checked_pieces` for that segment.
+    """Return the decompressed data of one bzip2 block. `segment` is the part of the file from the
+    block's magic number to the next one, and `pieces` is the result of `_checked_pieces` for it.
 
-    If the segment cannot be decoded, it may have been cut at an accidental magic number. It is then
-    joined with the following `segments`, and tried again.
+    If decoding fails, that next magic number may be a chance occurrence inside the block. The
+    segment is then extended by the following `segments`, one at a time, and tried again. Raises
+    DamagedInput if that does not help.
     """
     for joins in range(_FALSE_MAGICS_MAX + 1):
         with suppress(DamagedInput):
@@ -179,8 +184,8 @@ def _next_of(segments: _Decoded) -> tuple[_Segment, Iterator[bytes]]:
 
 
 def _cut(source: Source) -> Iterator[_Segment]:
-    """Cut a bzip2 file into segments, and yield them. A segment ends before each magic number, or
-    when it has grown longer than any block can be."""
+    """Cut a bzip2 file before each magic number (the bits that begin a block or an end marker), and
+    yield the parts. A part also ends when it has grown longer than any block can be."""
 
     def segment_until(end: int) -> _Segment:
         return _Segment(data[start // 8 : (end + 7) // 8], start % 8, end - start)

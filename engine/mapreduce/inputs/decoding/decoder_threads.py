@@ -38,11 +38,12 @@ NOT_AHEAD = 1 << 62
 """Value of `Item.memory` for a block that must not be decoded ahead in a thread. The caller has to
 decode it before the next block can be read from the file."""
 MEMORY_SHARE = 3
-"""The memory limit of each decoding thread is the worker's memory budget for tables, divided by
-this number. The planner leaves that much memory free."""
+"""Each decoding thread may use a worker's memory budget, divided by this number. The planner leaves
+that much memory free."""
 _ITEMS_PER_THREAD = 2
 _ITEMS_MAX = 256
-"""Maximum number of items that are read ahead, including those that have nothing to decode."""
+"""Maximum number of parts of a compressed file that are read ahead of the caller, including those
+that have nothing to decode."""
 _BEAT_SECONDS = 0.2
 
 
@@ -64,8 +65,9 @@ class DecoderThreads:
 
     @property
     def item_bytes_max(self) -> int:
-        """Return the most memory that one block may need and still be decoded in a thread. It is
-        half of the threads' total budget, so that two blocks always fit."""
+        """Return the most memory that decoding one compressed block in a thread may need. It is
+        half of the budget of all threads together, so that two blocks always fit, or 0 if no
+        threads are used."""
         return self.count * self._thread_bytes // 2 if self.count > 1 else 0
 
     def decode(

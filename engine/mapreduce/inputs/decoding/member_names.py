@@ -79,9 +79,9 @@ class MemberNames:
         return name if name and paths.admits(path) else ""
 
     def folder_state(self, name: str) -> Hashable:
-        """Return a key for how the job's patterns apply below a folder, or None if the folder is
-        hidden or excluded. Below two folders with equal keys, the same relative paths are selected.
-        """
+        """Return a value that stands for how `--include` and `--exclude` apply inside the archive's
+        folder `name`, or None if that folder is hidden or excluded. If two folders get equal
+        values, the same relative paths are selected in both."""
         if _has_hidden_part(name):
             return None
         if self._paths is None:
@@ -91,8 +91,12 @@ class MemberNames:
 
     def may_reveal(self, kind: str, name: str, target: str) -> bool:
         """Return whether a link in the archive may make the job read a file that it would otherwise
-        leave out, because the job's patterns select the link's name, but not the name of its
-        target."""
+        leave out.
+
+        That is so if the job selects the link's `name`, but its `target` is hidden or not selected.
+        It is also so for a symbolic link to a folder, if `--include` and `--exclude` apply
+        differently below the two names.
+        """
         name = normal_name(name)
         if kind == HARD_LINK:
             return bool(self.wanted(name)) and not self._is_wanted(normal_name(target))
@@ -111,8 +115,11 @@ class MemberNames:
 
     def add_entries(self, files: list[str], others: list[Entry]) -> bool:
         """Remember the names of some entries of the archive: regular `files`, and `others` such as
-        links. Return False if one of the links may make the job read a file that it would otherwise
-        leave out."""
+        links.
+
+        Return False if one of the links may make the job read a file that is hidden or not selected
+        under its own name, and otherwise True.
+        """
         self.add(files)
         for kind, name, _ in others:
             self.add([name], kind)
@@ -142,8 +149,9 @@ class MemberNames:
         return False
 
     def editions(self, beat: Callable[[], None]) -> dict[str, list[str]]:
-        """Return the Project Gutenberg books of which the job reads several editions from this
-        archive, as a dict from each book's best edition to its other editions."""
+        """Find the Project Gutenberg books that the job reads more than once from this archive, as
+        `98.txt` and `98-0.txt`. Return a dict from the path of each book's preferred file to the
+        names of its other files."""
         if not self._editions:
             return {}
         from engine.mapreduce.inputs.editions import find_editions

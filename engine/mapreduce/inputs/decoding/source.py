@@ -73,8 +73,9 @@ class Source:
         return self._data
 
     def _return_excess(self) -> None:
-        """Cut the unread rest of a large buffer into pieces, and put them back. Otherwise every
-        later `fill` would copy the whole rest."""
+        """Empty the buffer: cut its unread bytes into pieces of `PIECE_BYTES`, and put them back to
+        be fetched again. With a large buffer, every later `fill` would otherwise copy all of these
+        bytes."""
         if not isinstance(self._pieces, _Pieces):
             self._pieces = _Pieces(self._pieces or iter(()))
         starts = reversed(range(self._at, len(self._data), PIECE_BYTES))
@@ -106,8 +107,8 @@ class Source:
         return False
 
     def whole(self) -> bytes:
-        """Return all remaining bytes if they are already in memory, and otherwise b"". Nothing is
-        consumed."""
+        """Return all remaining bytes if this source consists of a single `bytes` object, with
+        nothing left to fetch from an iterator. Otherwise return b"". Nothing is consumed."""
         return self._data[self._at :] if self._pieces is None else b""
 
     def available(self) -> int:

@@ -51,8 +51,8 @@ LAYERS_MAX = 4
 this limit is refused."""
 _SPOOL_MEMORY_BYTES = 16 << 20
 _TAR_RECORD_BYTES = 10240
-"""A tar archive may be padded with arbitrary data up to a multiple of this size, so that many
-trailing bytes cause no warning."""
+"""A tar archive may be padded with arbitrary data up to a multiple of this size. Such padding does
+not cause the warning about data after the end of an archive."""
 
 _Members = list[tuple[str, Callable[[], Source]]]
 """The name of each file of a zip archive, and the function that opens it."""
@@ -71,8 +71,8 @@ class OpenInput(Record):
     file itself."""
     source: Source
     random_access: Callable[[], BinaryIO | None] | None = None
-    """Function that returns the same bytes as a seekable file, or None if that would need a
-    copy."""
+    """Function that returns this file's content as a seekable file object. It is None, or returns
+    None, if the content would first have to be copied to a temporary file."""
     tail: bytes = b""
     """Last bytes of the file, if they are known."""
     bundle_depth: int = 0
@@ -226,8 +226,9 @@ class Unpacker:
         )
 
     def _selects(self, path: str, inner: str) -> bool:
-        """Return whether `--include` and `--exclude` select a decompressed file that is not an
-        archive. They may match its `path`, or `inner`, the path of its content."""
+        """Return whether `--include` and `--exclude` select a file that is not an archive. They may
+        match its `path`, such as `a.txt.gz`, or its path after decompression (`inner`), such as
+        `a.txt`. Standard input is always selected."""
         return not self._paths or path == STDIN or self._paths.selects(path, inner)
 
     # --- members ---
@@ -338,9 +339,12 @@ class Unpacker:
             raise self._no_files(tar.path)
 
     def _check_entries(self, names: MemberNames, files: list[str], others: list[Entry]) -> None:
-        """Remember the names of some entries of a tar archive. Raises IrregularArchive if the
-        archive is being read in one pass, and one of them is a link to a file which that pass
-        leaves out, but which the job may have to read."""
+        """Remember the names of some entries of a tar archive in `names`.
+
+        Raises IrregularArchive if one of them is a link through which the job may have to read a
+        file that is hidden or not selected under its own name. A single pass over the archive would
+        miss that file. Nothing is raised if the job already reads archives in two passes.
+        """
         if not names.add_entries(files, others) and not self._selection.has_two_passes:
             raise _irregular(names.archive, "a link to a file that is hidden or not selected")
 
@@ -351,8 +355,12 @@ class Unpacker:
     def _plan(
         self, packed: OpenInput, tar: OpenInput, names: MemberNames, stack: ExitStack
     ) -> tuple[Iterator[tuple[int, str]], OpenInput]:
-        """Make the first of two passes over a tar archive, which reads only the names. Return the
-        files to read, as `plan_members` gives them, and the archive reopened at its start."""
+        """Make the first of two passes over a tar archive, which reads only the names. `tar` is the
+        decompressed archive, and `packed` the original file.
+
+        Return an iterator over (number of the entry, name) of the files to read, and the archive
+        reopened at its start.
+        """
         from engine.mapreduce.inputs.decoding.archives import TarArchive
         from engine.mapreduce.inputs.decoding.member_plan import plan_members
 

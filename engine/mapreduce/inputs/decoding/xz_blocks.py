@@ -113,11 +113,9 @@ def read_xz(
 
 
 def _cut(source: Source, threads: DecoderThreads) -> Iterator[_Block]:
-    """Yield the blocks of consecutive xz streams, and verify the index of each stream.
-
-    A block that was not read ahead still reads from `source`, so the caller must decode it before
-    it requests the next.
-    """
+    """Yield the blocks of consecutive xz streams, and verify the index of each stream. A block may
+    still have to read its data from `source` (its `memory` is then `NOT_AHEAD`). The caller must
+    decode such a block before it requests the next."""
     is_first = True
     while source.skip_padding() and source.peek(len(_MAGIC)) == _MAGIC:
         header, count, records = _take(source, _HEADER_BYTES), 0, bytearray()
@@ -137,8 +135,11 @@ def _cut(source: Source, threads: DecoderThreads) -> Iterator[_Block]:
 
 
 def _stream_end(header: bytes, count: int, records: bytes) -> bytes:
-    """Return the index and the footer that must end a stream with these blocks. The format allows
-    only one encoding of them, so the result can be compared with the file."""
+    """Return the index and the footer with which an xz stream must end. `header` is the stream's
+    header, `count` the number of its blocks, and `records` their encoded entries for the index.
+
+    The format allows only one encoding, so the result can be compared with the file.
+    """
     index = b"\0" + _varint(count) + records
     index += bytes(-len(index) % 4)
     fields = (len(index) // 4).to_bytes(4, "little") + header[_FLAGS]

@@ -35,10 +35,11 @@ _declaration = re.compile(
 
 
 def _declared(head: bytes, option: str, label: str = "") -> str:
-    """Return the encoding that is declared for a document, or "".
+    """Return the encoding that is declared for a document that begins with `head`, or "".
 
-    The server's `label` comes first, and then the declaration in the document. `option`, the job's
-    `--encoding`, applies if these give nothing or UTF-8.
+    `label`, the charset that the document's server has sent, takes precedence over a declaration in
+    the document. If these give nothing or UTF-8, the job's `--encoding` (`option`) applies, if it
+    is set.
     """
     found = _declaration.search(head, 0, HEAD_BYTES)
     declared = _codec(label) or _codec(found[1].decode() if found else "")
@@ -51,8 +52,10 @@ def encoding_of(data: bytes, option: str, label: str = "", *, is_whole: bool = T
     """Return the encoding of a document: `WELL_FORMED` if it is valid UTF-8, else the name of a
     codec, or "" if it is unknown.
 
-    A byte-order mark and valid UTF-8 take precedence over a declaration, since converted files
-    often keep their old one.
+    A byte-order mark and valid UTF-8 take precedence over a declared encoding, since converted
+    files often keep their old declaration. But for pure ASCII the declaration wins if `data` is not
+    the whole document, or has escape characters, as ISO-2022 does. `option` is the job's
+    `--encoding`, and `label` the charset that a server has sent.
     """
     if (marked := detect_encoding(data[:HEAD_BYTES], "")) != "utf-8":
         return marked

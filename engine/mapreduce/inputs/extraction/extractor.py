@@ -23,9 +23,9 @@ from engine.mapreduce.inputs.file_types import UnreadableFile
 from engine.mapreduce.messages import InputNote
 
 RAW_BYTES_MAX = 16 << 20
-"""Size up to which a raw document can be passed to another worker for extraction. A larger one is
-extracted by the worker that decompresses it, without being held in that worker's memory as a whole.
-"""
+"""A document up to this size, such as a PDF in an archive, can be passed to another worker, which
+extracts its text. A larger one is extracted by the worker that decompresses it, without being held
+in that worker's memory as a whole."""
 SECTION_BYTES = 1 << 20
 """A Markdown document above this size is extracted in sections of this size, by the worker that
 decompresses it. Rendering a table can take 300 times its size in memory."""
@@ -50,11 +50,14 @@ class Extractor:
     def cut(
         self, document: Document, source: Source, note: Note
     ) -> Iterator[Block | Source | None]:
-        """Cut a file into raw documents, whose text is not extracted yet. Yields items of three
-        types:
+        """Cut a file into its documents, so that their text can be extracted later, perhaps by
+        other workers. Most files are one document, but a dump, such as Wikipedia's, has many pages.
+        Yields items of three types:
 
-        * a `Block` of raw data. Pass it to `split`, and each block from there to `text_of`;
-        * a `Source` with the extracted text, if the document is too large for a block;
+        * a `Block` with the bytes of documents. Pass it to `split`, and each block from there to
+          `text_of`;
+        * a `Source` with the text, which is extracted at once if the document is too large for a
+          block;
         * None for a page of a dump that was skipped.
         """
         path, kind = document.path, document.kind
@@ -171,7 +174,7 @@ def _stream(document: Document, pieces: Iterable[bytes], note: Note) -> Iterator
 
 def _retry(extract: Callable[[], _Result]) -> _Result:
     """Call `extract` and return its result. The call is repeated, at most twice, if the helper
-    process is killed meanwhile."""
+    process that runs the parsers is killed meanwhile."""
     for _ in range(_RETRIES):
         with suppress(ProcessKilled):
             return extract()
@@ -188,8 +191,8 @@ def _note_empty(document: Document, note: Note) -> None:
 
 
 def _bundle_dump(dump: Document, source: Source, note: Note) -> Iterator[Block]:
-    """Cut a dump into blocks of several whole pages each, and yield them. The field `line` of each
-    block holds the number of its first page."""
+    """Cut a file with many pages, such as a dump of Wikipedia, into blocks of several whole pages
+    each, and yield them. The field `line` of each block holds the number of its first page."""
     number = 1
     for bundle in function_of(KINDS[dump.kind].bundle)(source):
         yield Block(dump._replace(layout=bundle.context), bundle.data, 0, len(bundle.data), number)
@@ -199,10 +202,11 @@ def _bundle_dump(dump: Document, source: Source, note: Note) -> Iterator[Block]:
 
 
 def _page_block(dump: Document, number: int, page: Page) -> Block:
-    """Return a block with the raw data of one page of a dump.
+    """Return a block with the raw data of one page of a file with many pages (a dump), for
+    extracting its text later.
 
-    If the page is known to be unreadable, the block has no data. Such a block is marked by an
-    `offset` of 1, and the `layout` of its document holds the reason.
+    If the page is already known to be unreadable, the block instead has no data, an `offset` of 1
+    as a marker, and the reason in `document.layout`.
     """
     path, name = f"{dump.path}/{number}", page.name or f"{dump.name}/{number}"
     layout = (page.refusal,) if page.refusal else page.context

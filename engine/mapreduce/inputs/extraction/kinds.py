@@ -35,14 +35,15 @@ class Kind(Record):
     """For a dump, a file with many documents: the name of the function that takes the file's data
     and yields its `Page`s."""
     bundle: str = ""
-    """For a dump of many small documents: the name of the function that cuts it into `Bundle`s of
-    several documents. The function `cut` is then applied to each bundle."""
+    """For a file with many small documents, such as a dump of Wikipedia: the name of the function
+    that cuts it into `Bundle`s of several documents each. The function that the field `cut` names
+    then separates the documents of each bundle."""
     sections: str = ""
     """Name of the function that cuts a large document into sections. The function `extract` is then
     called for each section, with its index."""
     in_worker_bytes_max: int = -1
-    """Documents up to this size are extracted in the worker itself, and not in the helper process,
-    because they are too small to need its limits of time and memory."""
+    """Documents up to this size are parsed in the worker itself. Larger ones are parsed in a helper
+    process, whose time and memory are limited."""
     weight: int = 1
     """Factor by which the size of such a document is multiplied when the input is divided among map
     tasks. It keeps tasks short for kinds that are slow to extract."""
@@ -223,8 +224,8 @@ def _kind_by_name(name: str) -> str:
 def kind_of(name: str, head: bytes) -> str:
     """Return the kind of document, such as "PDF", of a decompressed file that begins with `head`.
 
-    The result is a key of `KINDS`, one of `WITHOUT_TEXT`, or "" for any other file, such as plain
-    text.
+    The result is a key of `KINDS` if the file's text can be extracted, and one of `WITHOUT_TEXT` if
+    it has no text, like a binary file. It is "" for any other file, such as plain text.
     """
     if not head:
         return ""
@@ -277,11 +278,12 @@ def _is_saved_asset(name: str, head: bytes) -> bool:
 
 
 def listed_kinds(inputs: Iterable[InputFile]) -> Iterator[tuple[str, str]]:
-    """Yield (path, kind) for each input that may need extraction. The kind is "" for an archive, a
-    compressed file or a remote file whose name shows no kind of document.
+    """Yield (path, kind of document, such as "PDF") for each input whose text may have to be
+    extracted.
 
-    Files named `*.txt` are left out without being opened. Remote files are judged by their names
-    alone.
+    Archives, compressed files and remote files are judged by their names alone. They are yielded
+    with the kind "" if the name shows none, since they may still contain documents. Files named
+    `*.txt` are left out without being opened.
     """
     for entry in inputs:
         if entry.path.endswith(".txt"):

@@ -66,8 +66,9 @@ def markdown_text(data: bytes, option: str, section: int | None = None) -> bytes
 
 
 def _without_placeholders(page: str) -> str:
-    """Remove start tags such as `<script>` from rendered Markdown if they are not all closed. An
-    unclosed one would hide the rest of the page's text."""
+    """Remove unclosed start tags such as `<script>`, which would hide the rest of the text, from
+    `page`, the HTML rendered from Markdown. If a name has fewer end tags than start tags, all its
+    start tags are removed."""
     for name, count in Counter(map(str.lower, _hiding_tag.findall(page))).items():
         if len(re.findall(rf"(?i)</{name}\b", page)) < count:
             page = re.sub(rf"(?i)<{name}(?:\s[^<>]*+)?>", " ", page)

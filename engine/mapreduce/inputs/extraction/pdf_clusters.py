@@ -185,10 +185,11 @@ def _glyphs_by_object(characters: Characters) -> dict[int, list[Cluster]]:
 
 def _script_text(characters: Characters, index: int, text: str) -> str:
     """Return the corrected text of a glyph whose font has letters of a complex script, such as
-    Arabic or Thai.
+    Arabic or Thai. `text` is what PDFium reports for it.
 
-    This drops stretching strokes, marks glyphs without Unicode as `LOST`, and restores the order of
-    the letters in a ligature.
+    A stroke that only stretches an Arabic word gives "". A glyph without a Unicode mapping gives
+    the placeholder `LOST`, or a space if it is blank. The letters of a ligature are put back into
+    reading order.
     """
     place = characters.place(index)
     if _is_kashida(place) and (text.isalpha() or text.isascii()) and text not in "-_.,":

@@ -21,8 +21,8 @@ samples to judge."""
 _common = re.compile("[aeinorstAEINORST0-9.,\u3041-\u30ff]")
 _COMMON_SHARE_MIN = 0.45
 """Text from a font without a Unicode mapping can still be right, if the font's codes happen to be
-ASCII or Japanese. It is accepted if at least this share of it consists of the frequent characters
-in `_common`."""
+ASCII or Japanese. Such text counts as right if at least this share of its characters are frequent
+ones, as the pattern `_common` defines them."""
 _NO_CHARACTER = "[\0-\x08\x0e-\x1f\x7f-\x9f\ue000-\uf8ff\ufffd]"
 _nonsense = re.compile(
     rf"{_NO_CHARACTER}|[a-z](?=[A-Z\xc0-\xde])|[\xdf-\xff](?=[A-Z])|[\xa1-\xbf\u2190-\u22ff](?=[A-Z])"

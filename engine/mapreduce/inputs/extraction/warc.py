@@ -102,10 +102,11 @@ def _without_parameters(media_type: str) -> str:
 def record_text(
     data: bytes, option: str, media_type: str, is_http: bool
 ) -> str | bytes | DoubtfulText:
-    """Return the text of one page of a web archive.
+    """Return the text of one page of a web archive. With `is_http`, `data` is a whole HTTP
+    response, and otherwise only its body.
 
-    A page that is damaged or has no text raises NoText, which only skips it, since every crawl has
-    such pages.
+    Raises NoText if the page is damaged or has no text. The job then skips the page instead of
+    failing, since every crawl has such pages.
     """
     body = _http_body(data) if is_http else data
     found = re.search(r"""charset\s*=\s*["']?([\w.:-]+)""", media_type, re.I)

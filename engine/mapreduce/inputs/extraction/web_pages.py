@@ -52,7 +52,7 @@ _rewriter = html_tags.TagRewriter(
 )
 _FRAME_BYTES_MAX = 2000
 """If fewer bytes of text than this are extracted from a web page, they may be only its menus. The
-page is then checked for hidden content."""
+page is then checked for text that is hidden until a script reveals it, which causes a warning."""
 _may_hide = re.compile(rb"hidden|none").search
 _declaration = re.compile(r"(?:^|;)\s*(display|visibility|vertical-align)\s*:\s*([\w-]+)")
 _line_hyphen = re.compile(rf"(?<=[^\W\d])[-\xad\u2010] *{LINE_END.decode()}+(?=\w)")

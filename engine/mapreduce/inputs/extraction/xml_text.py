@@ -84,8 +84,8 @@ class _AnyWalker(Walker):
         """Name of the element that has just ended, or "" if text has followed it. It decides
         whether the next element continues the same word."""
         self._space_depth = 0
-        """Nesting depth of the open element before whose text a space must still be written, or 0
-        if no space is pending."""
+        """Nesting depth of the open element that must be separated from the preceding text by a
+        space, once it turns out to have text. It is 0 if no space is pending."""
         self._has_sibling = False
         """True after an end tag, when the next element would be a sibling of the ended one."""
 
@@ -164,9 +164,13 @@ def _break_mark(name: str, attributes: dict[str, str]) -> str:
 
 
 def _mark_division(found: re.Match[str]) -> str:
-    """Return the replacement for a matched hyphen and the text after it. If the hyphen divides a
-    word at a line or page break, the halves are joined, with `LINE_HYPHEN` between them unless it
-    was a soft hyphen. Any footnotes between the halves are moved behind the word."""
+    """Rejoin a word that a hyphen divides at a line or page break of a printed source. `found`
+    matches the hyphen, the breaks and footnotes after it, and the second half of the word. Return
+    the replacement for that match.
+
+    The hyphen and the breaks become the placeholder `LINE_HYPHEN`, or nothing for a soft hyphen,
+    and any footnotes are moved behind the word. If the hyphen divides no word, it stays.
+    """
     hyphen, between, second = found.groups()
     notes = _divided.sub(_mark_division, "".join(_note.findall(between)))
     breaks = _note.sub("", between)
@@ -216,8 +220,9 @@ def _check_entity(name: str, is_parameter: bool, value: str | None, *_: object) 
 
 
 def _with_limit_of_markup(pieces: Iterable[bytes], walker: Walker) -> Iterator[bytes]:
-    """Pass on the pieces of an XML file to a walker. Raises Refusal if its parser has more than
-    `MARKUP_BYTES_MAX` bytes buffered, as for one huge tag or comment."""
+    """Yield the `pieces` of an XML file unchanged, while `walker` parses them. Raises Refusal as
+    soon as more than `MARKUP_BYTES_MAX` of the yielded bytes are not parsed yet, as happens with
+    one huge tag or comment."""
     size, has_root = 0, False
     for piece in pieces:
         yield piece

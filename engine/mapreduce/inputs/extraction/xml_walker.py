@@ -14,9 +14,9 @@ from engine.record import Record
 
 DEPTH_MAX = 1000
 SECTION_CHARACTERS = 1 << 20
-"""The extracted text is post-processed in sections of at most this many characters. A hyphen at the
-end of a line is kept if the same compound occurs elsewhere, and that search covers only one
-section."""
+"""The extracted text is post-processed in sections of at most this many characters. This can affect
+a word that is hyphenated at the end of a line: it keeps its hyphen if it also occurs with one
+elsewhere, but only its own section is searched for that."""
 BLOCK, LINE = "\0", "\1"
 """Internal markers for the end of a paragraph and of a line. They survive the normalization of
 white space, and cannot occur in XML."""

@@ -136,8 +136,9 @@ def _is_empty(line: str) -> bool:
 
 
 def _below_empty_line(lines: list[str], candidates: list[Dialect]) -> LowerTable | None:
-    """Return the table that begins after the first empty line, if it clearly has a header and the
-    lines above clearly have none. Otherwise return None."""
+    """Check whether the header of a CSV file comes after the first empty line, and return its
+    position and dialect if so, or else None. That is the case if the rows after that line clearly
+    begin with a header, and the lines above do not."""
     first = range(1, min(len(lines), _TITLE_LINES_MAX + 1))
     number = next((n for n in first if _is_empty(lines[n - 1]) and not _is_empty(lines[n])), 0)
     if not number or lines[number].lstrip("\ufeff") == lines[0]:
@@ -179,8 +180,9 @@ def _table_at(
 def _below_comments(
     lines: list[str], used: list[int], number: int, candidates: list[Dialect]
 ) -> LowerTable | None:
-    """Return the table in a file that begins with comments, or None. `number` is the first line
-    that is no comment.
+    """Find the header of a CSV file that begins with comments, or return None if there seems to be
+    none. `used` has the numbers of the `lines` that are not empty, and `number` is the first of
+    these that is no comment.
 
     The header is either that line, or one of the comment lines, like `#CHROM …` in the VCF format.
     """

@@ -136,12 +136,15 @@ class _LayoutReader:
         return Layout(dialect, tuple(header), names, required, end, self.verbatim, *doubts)
 
     def _check_first_row(self, sample: str, dialect: Dialect) -> Layout | None:
-        """For a job that sets `csv_columns`, check whether the file seems to have a header
-        nevertheless, and prepare a warning if so.
+        """Check whether a file has a header although the job names the columns itself, in
+        `csv_columns`.
 
-        Normally `csv_columns` still applies, and None is returned. But if that attribute may be the
-        job's own data (`CsvSettings.may_have_header`), the file's header wins, and the layout with
-        that header is returned.
+        Normally None is returned, which means that `csv_columns` applies. A warning is prepared if
+        the first row has all these names, but in another order or among others.
+
+        The exception is a job whose attribute `csv_columns` may be its own data and not a setting
+        (`CsvSettings.may_have_header`). If the first row has one of the names, without being equal
+        to the list, that row is taken as the header, and the resulting layout is returned.
         """
         settings = self.settings
         row = tuple(text.strip() for row in sample_rows(sample, dialect)[:1] for text in row)
@@ -201,11 +204,11 @@ class _LayoutReader:
         return data.decode("utf-8", "replace")
 
     def _skip_titles(self, dialect: Dialect, sample: str) -> tuple[Dialect, str]:
-        """Move `start` past the lines above the header if they certainly are titles or comments.
-        Return the dialect and a sample from there on.
+        """Skip the lines above a CSV file's header, by advancing `self.start`, if they certainly
+        are titles or comments. Return the dialect, and a sample of the text from the header on.
 
-        If that is not certain, nothing is skipped, and a warning may be prepared. Raises JobFailed
-        if nothing is skipped although the first line cannot be the header.
+        If that is not certain, the first line stays the header, and a warning may be stored in
+        `self.remark`. Raises JobFailed if that line clearly is not the header of the rows below it.
         """
         rows = sample_rows(sample, dialect)
         table = find_table(sample, self.candidates, rows)

@@ -34,8 +34,9 @@ class CsvSettings(Record):
     flags: tuple[str, ...] = ()
     """Names of the settings that were given as command-line flags, such as "csv-quote"."""
     may_have_header: bool = False
-    """True if the job's attribute `csv_columns` may be its own data and not a setting. A file whose
-    first row has one of the names in `csv_columns` is then read with that row as its header."""
+    """True if the job's code also uses its attribute `csv_columns`, and so may not mean it as the
+    engine's setting for files without a header. If a file's first row has one of the names in
+    `csv_columns`, that row is then read as its header."""
 
 
 def csv_settings(job: Job, flags: Mapping[str, str], app: str) -> CsvSettings:

@@ -25,7 +25,8 @@ from it."""
 _PARTS = 16
 """Each part of an oversized JSON record has about `PART_BYTES` divided by this number."""
 IS_PART = ("part",)
-"""The value of `Document.layout` which marks a block as one part of an oversized JSON record."""
+"""The value of `Document.layout` which marks a block as one part of a JSON record that was cut
+because it is larger than `PART_BYTES`."""
 _BEGINNING = re.compile(rb"(?:\xef\xbb\xbf)?\s*([\[{])")
 
 

@@ -55,8 +55,9 @@ class JsonReader(FieldReader):
     def uses_returns(self, source: Source) -> bool:
         """Return whether the lines of a JSON file end with carriage returns alone.
 
-        If the file is not JSON lines, it may be one huge line, which should not be searched to its
-        end. The answer is then False at once if the file's beginning has no carriage return.
+        For a file that is not JSON lines, the answer is False at once if its beginning has no
+        carriage return. Such a file may be one huge line, and searching for its end would take
+        long.
         """
         has_lines = (
             self._has_lines(source) or source.fill(HEAD_BYTES).find(b"\r", 0, HEAD_BYTES) >= 0

@@ -28,8 +28,8 @@ class _PartReader(RecordReader):
     def read_range(
         self, document: Document, file: BinaryIO, start: int, end: int, block_bytes: int
     ) -> Iterator[Block]:
-        """Yield the whole file as one block, whatever `start` and `end` are. A smaller range is
-        requested only for a sample."""
+        """Yield the whole file as one block, whatever `start` and `end` are. Map tasks always cover
+        such a file as a whole; only the sampling of an input asks for less."""
         return self.read_stream(document, Source(file.read()), block_bytes)
 
     def read_stream(self, document: Document, source: Source, block_bytes: int) -> Iterator[Block]:

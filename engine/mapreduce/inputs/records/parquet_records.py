@@ -52,8 +52,8 @@ _ROW_GROUPS, _TOTAL_BYTE_SIZE = 4, 2
 """The Thrift field numbers of `FileMetaData.row_groups` and `RowGroup.total_byte_size` in a Parquet
 footer."""
 _ARROW_STEPS, _ARROW_BYTES = 8, 48 << 20
-"""For a job with `map_batch`, a row group stays in one split unless it is larger than
-`_ARROW_STEPS` ordinary splits, or decodes to more than `_ARROW_BYTES`."""
+"""For a job with `map_batch`, a Parquet row group is read by a single map task, unless it is larger
+than `_ARROW_STEPS` times the usual input of a task, or decodes to more than `_ARROW_BYTES`."""
 _SAMPLE_ROWS = 64
 _BUFFER_BYTES = 64 << 10
 """Size of pyarrow's read buffer for each column. Without a buffer, it would read a column of a
@@ -80,8 +80,8 @@ class ParquetReader(FieldReader):
         collected only if the job sets `parquet_columns`, to check that setting."""
         self._selected = list(reading.parquet_columns) or None
         self._cursor: _Cursor | None = None
-        """The position at which the last range has ended. The next range can continue from there,
-        even in the middle of a row group."""
+        """The open file of the last task, and the row at which that task has ended. The next task
+        can continue from there, even in the middle of a row group."""
 
     def prefers_stream(self, file: BinaryIO, size: int) -> bool:
         """Return whether one worker should decode the whole Parquet file for all tasks. That is so
@@ -91,9 +91,13 @@ class ParquetReader(FieldReader):
         return max(sizes, default=0) > max(_STREAM_BYTES_MIN, _STREAM_SHARE * sum(sizes))
 
     def split_ends(self, path: str, file: BinaryIO, size: int, step: int) -> Sequence[int] | None:
-        """Cut a file into ranges, and return their end offsets. Each range covers about `step`
-        bytes of the file. Unless the job has `--field`, a range is shorter if its data would decode
-        to more than about `Reading.split_bytes`."""
+        """Cut a file into byte ranges for separate map tasks, and return their end offsets. Each
+        range covers about `step` bytes of the file.
+
+        Unless the job has `--field`, the ranges follow the row groups, and a range is shorter if
+        its data would decode to more than about `Reading.split_bytes`. For a job with `map_batch`,
+        a range may also be longer, to keep a row group whole.
+        """
         if self.reading.field:  # then the planner need not import pyarrow: see `group_boundary`
             return super().split_ends(path, file, size, step)
         with _explain_errors(path):
@@ -252,12 +256,13 @@ def _decoded_sizes(
 def _cut_groups(
     groups: list[tuple[int, float]], size: int, joined: tuple[int, int], whole: tuple[int, int]
 ) -> list[int]:
-    """Divide a file's row groups into ranges, and return their end offsets. `groups` has the number
-    of rows and the decoded size of each group.
+    """Divide a Parquet file of `size` bytes into ranges for map tasks, and return their end
+    offsets, which are proportional to row numbers. `groups` has the number of rows and the decoded
+    size of each row group.
 
-    `joined` and `whole` are limits of the form (stored bytes, decoded bytes). Consecutive small
-    groups share a range as long as it stays within `joined`. A group that exceeds `whole` is cut
-    into several ranges.
+    `joined` and `whole` are size limits, each as (bytes in the file, decoded bytes). Consecutive
+    small groups share a range as long as it stays within `joined`. A group that exceeds `whole` is
+    cut into several ranges.
     """
     rows = sum(count for count, _ in groups)
     cuts, row, filled = [], 0, 0.0
@@ -316,10 +321,11 @@ class _Cursor:
         return row if is_large else self._starts[number]
 
     def read(self, first: int, last: int, at_once: bool) -> Iterator[Any]:
-        """Yield the rows [first, last) in Arrow batches.
+        """Yield the rows [first, last) in Arrow batches. With `at_once`, the wanted rows of each
+        row group normally come in a single batch.
 
-        To reach `first` inside a row group, earlier batches must be decoded and dropped. An empty
-        batch is yielded for each of them, so that the caller can keep its lease.
+        To reach `first` inside a row group, the rows before it must be decoded and dropped. Empty
+        batches are yielded meanwhile, so that the caller can show that its worker does not hang.
         """
         while first < last:
             if not self._row <= first < self._group_end:

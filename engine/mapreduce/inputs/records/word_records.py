@@ -110,10 +110,11 @@ class WordReader(RecordReader):
     def _context(
         self, block: Block, end: int, read: Callable[[int, int], bytes], before: bytes
     ) -> bytes:
-        """Return the last words before offset `end` of a text, with which an n-gram that ends after
-        `end` may begin.
+        """Return the last few words before offset `end` of a text: those that are needed to count
+        the n-grams which span that offset.
 
-        `read(size, offset)` reads the text. `before` has the words that precede the text itself.
+        `read(size, offset)` reads the text. If the text has too few words, the others are taken
+        from `before`, the words that precede it.
         """
         window = _CONTEXT_BYTES
         while True:
@@ -129,9 +130,9 @@ class WordReader(RecordReader):
             window *= 4
 
     def _context_of(self, block: Block, before: bytes, text: bytes) -> tuple[bytes, bool]:
-        """Return the last words of `before + text` with which an n-gram that ends in the following
-        text may begin. The second result is True if reading further back could not change these
-        words."""
+        """Return the last few words of `before + text`: those that are needed to count the n-grams
+        which continue after `text`. The second result is True if reading further back could not
+        change these words."""
         if self.reading.word_rule is None:
             from engine.kernels.ngrams import ngram_context
 

@@ -222,8 +222,8 @@ class _HttpFile:
         self._reply: Reply | None = None
         self._copy: IO[bytes] | None = None
         self._compared = identity
-        """The size and version of the last download that was compared in full with what the job has
-        read, and found equal."""
+        """The size and version (ETag or time) that the server reported when the whole file was last
+        downloaded and found to agree with the parts that the job had read."""
 
     def request(self, start: int, end: int) -> tuple[int, int]:
         """Request bytes [start, end) for the following calls of `read`. Return the range that will

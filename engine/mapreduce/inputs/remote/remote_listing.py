@@ -132,9 +132,9 @@ class RemoteFinder:
                 self._walk_pages(tree, f"{below}/", (*above, page.url))
 
     def _examine_link(self, tree: _Tree, path: str) -> Info | None:
-        """Find out whether a link without a trailing slash leads to a file or a folder. Return the
-        file's size and version, or None for a folder. The result is {} if the job does not need the
-        link."""
+        """Find out whether a link of an index page leads to a file or a folder, if it has no
+        trailing slash to show that. Return the file's size and version, or None for a folder. The
+        result is {} if the job reads neither the link's target nor anything inside it."""
         url, has_suffix = tree.root + path + self._query, "." in path.rpartition("/")[2]
         is_wanted = tree.match(path) is not None
         if not is_wanted and not (tree.may_contain(path) and not has_suffix):
@@ -273,8 +273,8 @@ class _Tree:
 
         self.root, self.pattern = root, pattern.rstrip("/")
         self._paths, self.has_left_out = paths, False
-        """`has_left_out` becomes True once `--include` or `--exclude` has left out a file or
-        folder."""
+        """`_paths` has the patterns of `--include` and `--exclude`. `has_left_out` becomes True
+        once they have left out a file or folder."""
         self.files: dict[str, Info] = {}
         self.names: defaultdict[str, dict[str, None]] = defaultdict(dict)
         """The names in each folder, including hidden ones, with their percent-escapes decoded."""
@@ -297,9 +297,9 @@ class _Tree:
             folder += f"{name}/"
 
     def match(self, path: str) -> int | None:
-        """Return how many leading components of a file's path the pattern matches, or None if the
-        job does not read the file. A pattern may match a folder above the file; without a pattern,
-        the result is 0."""
+        """Return None if the job does not read the file at `path`. Otherwise return how many
+        leading components of the path the input's glob pattern matches: fewer than all if it
+        matches a folder above the file, and 0 if there is no pattern."""
         if is_hidden_match(name := self._decode(path), self.pattern):
             return None
         parts = name.split("/")
