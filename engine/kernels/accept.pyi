@@ -27,4 +27,5 @@ class ConnectionLimit:
         """Number of refused connections."""
 
     def close(self) -> None:
-        """Remove the limit. Call this before closing the socket, whose number may be reused."""
+        """Remove the limit. Call this before closing the listening socket, since its file
+        descriptor may be reused."""

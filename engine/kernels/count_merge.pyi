@@ -7,8 +7,9 @@ words (`ext/shuffle/count_merge.pyx`).
 from collections.abc import Iterable, Sequence
 
 class DamagedBlock(ValueError):
-    """Raised if a block of a run file is corrupt. `segment` is the index of its segment among the
-    arguments of the merge, and `offset` is the block's byte offset in its file."""
+    """Raised if a block of a run file (a file of sorted records that a map worker has spilled) is
+    corrupt. `segment` is the index in the merge's argument `segments` of the part that has the
+    block, and `offset` is the block's byte offset in its file."""
 
     segment: int
     offset: int
@@ -64,9 +65,10 @@ def merge_to_section(
     memory: int,
     page: memoryview | None = None,
 ) -> tuple[int, int, int]:
-    """Merge sorted segments of word counts into one segment, written at `offset` of the descriptor
-    `out`. This is an intermediate pass for when there are too many segments to merge at once.
+    """Merge `segments`, which are sorted lists of word counts in files, into one such list. Write
+    it at `offset` of the descriptor `out`, and return (offset, length, number of records).
 
-    Returns (offset, length, number of records). `engine.kernels.shuffle` has a function with the
-    same name and signature for the pairs of Python jobs.
+    This is an intermediate pass for when there are too many segments to merge at once.
+    `engine.kernels.shuffle` has a function with the same name and signature for the pairs of Python
+    jobs.
     """

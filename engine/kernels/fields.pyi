@@ -63,16 +63,17 @@ def join_fields(
     separator: bytes,
     as_label: bool = False,
 ) -> _FieldText:
-    """Merge several extracted fields into one, in which each record has all its values joined.
+    """Merge several fields that were extracted from the same `records` records into one, in which
+    each record has all its values joined.
 
-    Each item of `parts` is (field text, owners). All field texts must use `separator`. `owners` has
-    the record number of each value, as ascending 64-bit integers, or is None if there is one value
-    for each record.
+    Each item of `parts` is a pair. Its first half is the result of a function such as `json_field`,
+    called with the same `separator`. Its second half has the record number of each value, as
+    ascending 64-bit integers, or is None if there is one value for each record.
     """
 
 def field_strings(result: _FieldText, separator: bytes) -> list[str | None]:
-    """Convert an extracted field to a list with one string for each record, or None where the field
-    is missing. Malformed bytes become U+FFFD."""
+    """Convert the `result` of a function such as `json_field` to a list with one string for each
+    record, or None where the field is missing. Malformed bytes become U+FFFD."""
 
 def csv_field(
     data: ReadableBuffer,

@@ -137,13 +137,13 @@ def sort_pairs(
     """
 
 class Table:
-    """Reader of the final table of word frequencies, which merges sorted runs.
+    """Reader of the final table of word frequencies. It merges the sorted runs of rows that
+    `sort_part` or `sort_pairs` has written to files.
 
     Each of the `segments` is (path, start, end), and must cover whole blocks of one run. Each
-    segment needs at least 4 KiB of `memory`, and room for its longest line.
-
-    Pass `other_totals` for a comparison of two corpora, and `collocations` for runs from
-    `sort_pairs`. With groups, `totals` is not needed.
+    segment needs at least 4 KiB of `memory`, and room for its longest line. Pass `other_totals` for
+    a comparison of two corpora, and `collocations` for runs from `sort_pairs`. If words are counted
+    by group, `totals` is not needed.
     """
 
     def __init__(

@@ -31,8 +31,9 @@ class FsyncThread:
         yet. Raises OSError if a sync has failed."""
 
     def take_durations(self) -> tuple[int, int]:
-        """Return two durations in nanoseconds: the longest round of syncing that has finished since
-        the last call, and the round in progress so far. Each is 0 if there is no such round."""
+        """Return two durations in nanoseconds: that of the longest sync that has finished since the
+        last call, and how long the current sync has taken so far. Each is 0 if there is no such
+        sync. One sync here covers all files of the requests that the thread serves together."""
 
     def close(self) -> None:
         """Finish all submitted syncs and stop the thread. A second call does nothing."""

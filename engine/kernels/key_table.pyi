@@ -88,12 +88,13 @@ class OrderedHashTable:
     def column(
         self, start: bytes, skipped: int, count: int, offset: int, length: int, bytes_max: int
     ) -> tuple[list[bytes], int]:
-        """Return a slice of each key in a range, or of its record, and the total size of the
-        slices. The range has the keys that `keys_from(start, skipped, count)` would return.
+        """Return a slice of each key that `keys_from(start, skipped, count)` would return, and the
+        total size of the slices.
 
-        The slice is `key[offset : offset + length]`. If `offset` is negative, the slice is the
-        first `length` bytes of the key's record instead. If the total size is above `bytes_max`,
-        the list is incomplete.
+        The slice is `key[offset : offset + length]`. If `offset` is negative, it is the first
+        `length` bytes of the key's record instead. The list ends before the slice that takes the
+        total above `bytes_max`. The returned total includes that slice, and so shows that the list
+        is incomplete.
         """
 
     def find(self, start: bytes, skipped: int, count: int, record: bytes) -> list[int]:
@@ -101,8 +102,9 @@ class OrderedHashTable:
         the keys that `keys_from(start, skipped, count)` would return are searched."""
 
     def greatest_number(self, start: bytes, count: int) -> int:
-        """Return the greatest number that is stored for `count` keys, from `start` on, or 0 if
-        there is none. A key's number is the first 8 bytes of its record, in little-endian order."""
+        """Read the first 8 bytes of the records of `count` keys, from the key `start` on, as
+        little-endian numbers, and return the greatest. Shorter records are ignored, and the result
+        is 0 if none is left."""
 
     def keys(self, first: int = 0, last: int = ..., reverse: bool = False) -> list[bytes]:
         """Return the keys at positions [first, last), in ascending or descending order."""

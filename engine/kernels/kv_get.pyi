@@ -32,11 +32,12 @@ def read_shards(
     bytes_max: int,
     rows_max: int,
 ) -> list[bytes]:
-    """Answer the read requests of a sharded store. `requests` has (link, frame) pairs, and the
-    result has one response for each, in order.
+    """Answer the read requests of a sharded store. Each item of `requests` is (client's connection,
+    encoded batch of requests). The result has one response for each item, in order. It ends early
+    once the responses have `total_max` bytes, which the last one may exceed.
 
-    It stops once the responses have `total_max` bytes, which the last one may exceed.
-    `table_of(shard)` returns a shard's table and revision, and is called once for each shard.
-    Frames of plain gets are answered as by `execute_gets`. `read(frame)` answers all others, and
-    all frames for a shard that has no table.
+    `table_of(shard)` returns a shard's table and revision, which are then reused for that shard, or
+    None if it has no table. Batches of plain gets are answered from that table, as by
+    `execute_gets`. `read(batch)` answers all other batches, and all those for a shard without a
+    table.
     """

@@ -18,7 +18,8 @@ class ReplacedRecords:
     Each item is (revision of the write, key, old record), in the order of the revisions."""
 
     compacted: int
-    """The revision up to which old records were dropped, and so are not available."""
+    """The latest revision whose replaced records were dropped. Only records that were replaced
+    after it are still available."""
     @property
     def bytes(self) -> int:
         """Return the size of the keys and records."""
@@ -54,18 +55,22 @@ def execute_puts(
     state: object = None,
 ) -> tuple[int, int, int, int]:
     """Execute the puts in `frames`, which are batches of client requests, from index `first` on.
-    Stop before the first frame that contains anything but puts.
+    Stop before the first frame that Python must execute instead, such as one with:
 
-    `limits` begins with the maximum sizes of a key, a value and a frame. The table may grow by at
-    most `bytes_left` bytes. `on_change`, if given, is called before each change with the key and
-    its old record. The responses are appended to `responses`, and the old record of each
-    overwritten key is added to `replaced`.
+    * a request other than a put, or one that exceeds `limits`, which begins with the maximum sizes
+      of a key, a value and a frame;
+    * a retried request, or one whose client session is not in `session_rows`, or was last used
+      before the time `horizon`;
+    * puts that may take the growth of the table in this call beyond `bytes_left` bytes;
+    * a put with a TTL, or one that replaces a key with a lease, unless `state` is given. `state`
+      must be a `StoreState` at format level 5 or higher.
 
-    Puts with a TTL, and puts that replace a key with a lease, are executed only if `state` is
-    given. It must be a `StoreState` at format level 5 or higher.
+    `on_change`, if given, is called before each change with the key and its old record. The
+    responses are appended to `responses`, and the old record of each overwritten key is added to
+    `replaced`.
 
-    Returns (index of the first frame that was not executed, new revision, growth of the event
-    history in bytes, growth of the session rows in bytes).
+    Returns (index of the first frame that was not executed, new revision, growth of `events` in
+    bytes, growth of `session_rows` in bytes).
     """
 
 def discard_events(

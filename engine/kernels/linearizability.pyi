@@ -19,33 +19,37 @@ from typing import Any
 # --- kinds of steps: (kind, a, b), where states are numbers --------------------------------------
 
 READ: int
-"""Kind of step for a read: legal only if the state is `a`, and leaves it unchanged."""
+"""Code of a read in the `steps` of `search`, where each operation is (code, a, b). It is legal only
+if the model's state is `a`, and leaves the state unchanged."""
 WRITE: int
-"""Kind of step for a write: always legal, and sets the state to `b`."""
+"""Code of a write in the `steps` of `search`, where each operation is (code, a, b). It is always
+legal, and sets the model's state to `b`."""
 COMPARE_AND_SET: int
-"""Kind of step for a successful compare-and-set: legal only if the state is `a`, and sets it to
-`b`."""
+"""Code of a successful compare-and-set in the `steps` of `search`, where each operation is (code,
+a, b). It is legal only if the model's state is `a`, and sets it to `b`."""
 COMPARE_FAILED: int
-"""Kind of step for a failed compare-and-set: legal in every state except `a`, and leaves the state
-unchanged."""
+"""Code of a failed compare-and-set in the `steps` of `search`, where each operation is (code, a,
+b). It is legal in every state of the model except `a`, and leaves the state unchanged."""
 COMPARE_AND_SET_UNKNOWN: int
-"""Kind of step for a compare-and-set whose outcome is unknown: always legal, and sets the state to
-`b` if it is `a`."""
+"""Code of a compare-and-set with an unknown outcome in the `steps` of `search`, where each
+operation is (code, a, b). It is always legal, and sets the model's state to `b` if it is `a`."""
 APPEND: int
-"""Kind of step for an append: always legal, and appends `texts[a]` to the string that the state
-stands for. See `PrefixTree.state_after`."""
+"""Code of an append in the `steps` of `search`, where each operation is (code, a, b). It is always
+legal, and appends `texts[a]` to the string that the model's state stands for. See
+`PrefixTree.state_after`."""
 PUT: int
-"""Kind of step for a successful versioned put: legal only if the key's version is `a`, and sets the
-state to `b`.
+"""Code of a successful versioned put in the `steps` of `search`, where each operation is (code, a,
+b). It is legal only if the key's version is `a`, and sets the model's state to `b`.
 
-For all `PUT…` kinds, a state is `version << 32 | value`, and 0 means that the key does not exist.
+For all `PUT…` codes, a state is `version << 32 | value`, and 0 means that the key does not exist.
 """
 PUT_VERSION_MISMATCH: int
-"""Kind of step for a put that was rejected for its version: legal only if the key exists with a
-version other than `a`."""
+"""Code of a put that was rejected for its version, in the `steps` of `search`, where each operation
+is (code, a, b). It is legal only if the key exists with a version other than `a`."""
 PUT_UNKNOWN: int
-"""Kind of step for a versioned put whose outcome is unknown: always legal, and sets the state to
-`b` if the key's version is `a`."""
+"""Code of a versioned put with an unknown outcome in the `steps` of `search`, where each operation
+is (code, a, b). It is always legal, and sets the model's state to `b` if the key's version is `a`.
+"""
 
 LINEARIZABLE: str
 NOT_LINEARIZABLE: str

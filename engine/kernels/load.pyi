@@ -31,8 +31,9 @@ class Clients:
     """Sum of the times by which operations started later than scheduled, although a client was
     idle. This delay is the load generator's own, and not the server's."""
     timeline: list[tuple[int, int]]
-    """For each interval of length `slot` since the start of the schedule: (number of finished
-    operations, their longest latency)."""
+    """The benchmark's progress over time: (number of finished operations, their longest latency)
+    for each interval since its start. The argument `slot` of `schedule` is the length of an
+    interval."""
 
     def __init__(
         self,
@@ -104,10 +105,11 @@ class StoreFrames:
     def pack(
         self, clients: Clients, due: list[int], now: int
     ) -> tuple[list[tuple[Any, int, list[bytes]]], list[tuple[int, int]]]:
-        """Encode the requests of the clients in `due`, and return two lists.
+        """Encode the requests of the clients whose numbers are in `due`, and return two lists.
 
-        The first has (connection, mode, frames) for each message to send. The second has (client,
-        route) for each request that cannot be sent, because its leader is unknown.
+        The first has (connection, read or write mode, frames) for each message to send. The second
+        has (client, index into `routes`) for each request that cannot be sent, because its shard's
+        leader is unknown.
         """
 
     def accept(self, frames: list[bytes], done: list[int]) -> bool:
@@ -121,8 +123,9 @@ class StoreFrames:
         """Return whether some request has waited for its response for longer than `timeout`."""
 
     def take_unanswered(self) -> list[tuple[int, int, list[Any] | None]]:
-        """Stop tracking the requests that are in flight, and return them as (client, route,
-        session). `session` is [session, sequence] for a write, and None for a read."""
+        """Stop tracking the requests that are in flight, and return each as (client, index into
+        `routes`, session). `session` is [session ID, sequence number] for a write, and None for a
+        read."""
 
 def split_messages(
     frames: list[bytes], on_other: Callable[[bool, bytes], None], data: bytes | bytearray
@@ -195,8 +198,9 @@ class ReplicaStream(Stream):
     """A `Stream` to a replica's endpoint for clients, which speaks ZeroMQ's wire protocol ZMTP."""
 
     def open(self, header: bytes) -> None:
-        """Mark the handshake as finished, and send the frames that were held back. `header` is the
-        start of the envelope of every request, up to its length field."""
+        """Mark the connection's handshake as finished, and send the requests that `send` has held
+        back until now. `header` has the bytes with which every request message begins: its
+        envelope, up to the length field."""
 
     def send(self, mode: int, frames: list[bytes]) -> None:
         """Send request frames in one message. Before `open` is called, they are held back."""

@@ -48,11 +48,9 @@ class NgramTable:
     isa: str
     @property
     def keys(self) -> int:
-        """Number of entries in the table, which is an upper bound of the records that
-        `write_section` will write.
-
-        It equals `words`, because equal n-grams are combined only when they are written.
-        """
+        """Number of n-grams in the table, counting each occurrence, because equal n-grams are
+        combined only when they are written. So it equals `words`, and `write_section` writes at
+        most this many records."""
     @property
     def words(self) -> int:
         """N-grams counted since the last `clear` or `write_section`."""
@@ -61,8 +59,8 @@ class NgramTable:
         """Number of stop words that were met since the last `clear` or `write_section`."""
     @property
     def malformed(self) -> int:
-        """Number of calls of `add`, since the last `clear` or `write_section`, that found malformed
-        UTF-8 at or after `start`."""
+        """Number of calls of `add` that found malformed UTF-8 in the part of the text that they
+        counted, since the last `clear` or `write_section`."""
     @property
     def memory(self) -> int:
         """Bytes of memory that the table has allocated, not counting its stop words."""

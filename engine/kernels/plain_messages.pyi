@@ -20,11 +20,19 @@ class Layout:
 def pack_frame(
     layouts: dict[type, tuple[int, Layout]], value: object, cluster: int, link: int
 ) -> bytes | None:
-    """Encode a message with its envelope, or return None if the fast path cannot encode it.
-    `layouts` maps each message class to its kind and its layout."""
+    """Encode the message `value` behind a header with the numbers `cluster` and `link` (see
+    `engine.wire.envelope`). Returns None if this fast path cannot encode it.
+
+    `layouts` maps each message class to its kind (the number that identifies it in the header) and
+    its `Layout`.
+    """
 
 def unpack_frame(
     layouts: dict[int, Layout], frame: bytes, cluster: int
 ) -> tuple[int, int, object] | None:
-    """Decode a frame into (kind, link number, message). Returns None if the fast path cannot decode
-    it, or if the frame is not for `cluster`. `layouts` maps each kind to its layout."""
+    """Decode a message with its header (see `engine.wire.envelope`). Return (number of the
+    message's kind, the sender's link number, message).
+
+    Returns None if this fast path cannot decode it, or if the header is not addressed to `cluster`.
+    `layouts` maps the number of each kind to its `Layout`.
+    """

@@ -39,23 +39,26 @@ def split_requests(
 def encode_entry(
     group: int, time: int, batch: list[tuple[Link, bytes]], first: int, bytes_max: int
 ) -> tuple[bytes, int]:
-    """Pack request frames of `batch`, from index `first` on, into the body of one Raft log entry.
+    """Pack clients' encoded requests (frames) from `batch`, from index `first` on, into the body of
+    one Raft log entry.
 
     The entry gets at least one frame, and more as long as they fit into `bytes_max` bytes. Returns
-    the body, and the index of the first frame that is not in it. The entry's field `principal` is 0
-    for every frame.
+    the body, and the index of the first frame that is not in it. The entry's field for the sender
+    of each frame (`principal`) is always 0.
     """
 
 def decode_entry(entry: bytes) -> tuple[int, int, list[bytes]] | None:
-    """Return (group, time, frames) of an entry's body, or None if it is malformed."""
+    """Decode the body of a Raft log entry into (number of the Raft group, the entry's time, the
+    clients' encoded requests). Returns None if it is malformed."""
 
 def slot_of(key: bytes) -> int:
     """Return the hash slot of a key, as Redis Cluster computes it. If the key has a non-empty
     `{tag}`, only that tag is hashed."""
 
 def shard_of_frame(frame: bytes) -> int:
-    """Return the shard to which a request frame is addressed, which is encoded in the frame's
-    number (see `engine.kv.sharding`). Returns -1 if it names no shard or is malformed."""
+    """Return the shard to which an encoded batch of client requests is addressed. The shard is part
+    of the number with which the batch begins (see `engine.kv.sharding`). Returns -1 if the batch
+    names no shard or is malformed."""
 
 def group_by_shard(frames: list[bytes]) -> dict[int, tuple[list[int], list[bytes]]]:
     """Group request frames by the shard to which they are addressed. Return {shard: (indexes in
@@ -67,8 +70,9 @@ def group_by_shard(frames: list[bytes]) -> dict[int, tuple[list[int], list[bytes
 def answer_frames(
     read: Callable[[bytes], bytes], requests: list[tuple[Link, bytes]], bytes_max: int
 ) -> list[bytes]:
-    """Call `read` on the frame of each (link, frame) pair, and return its responses in order. Stops
-    once the responses have `bytes_max` bytes, which the last one may exceed."""
+    """Answer `requests`, each of which is (client's connection, encoded batch of requests), by
+    calling `read` on each batch. Return the responses in order. Stops once they have `bytes_max`
+    bytes, which the last one may exceed."""
 
 def count_requests(frames: Iterable[bytes]) -> int:
     """Return the total number of requests, or of responses, in these frames. Only the header of

@@ -22,8 +22,8 @@ class RespStream:
 
     owner: Any
     pending_count: int
-    """Number of this connection's commands that were passed to the store on the fast path, and are
-    not answered yet."""
+    """Number of this connection's simple commands, such as GET, that were passed to the store
+    without going through Python, and are not answered yet."""
     resp3: bool
     no_fast_path: bool
     """If set, every command of this connection is returned to Python, even a simple GET or SET."""
@@ -47,11 +47,11 @@ class RespStream:
         """Memory used by the buffers."""
 
     def restrict(self, unauthenticated: bool, read_only: bool) -> None:
-        """Set what this connection may do.
+        """Set what this connection may do. Commands that it may not run are returned to Python,
+        instead of being passed directly to the store.
 
-        If it is `unauthenticated`, no command takes the fast path, and a command may have at most
-        10 arguments of 16 KiB each. If it is `read_only`, commands that write do not take the fast
-        path.
+        If it is `read_only`, that applies to commands that write. If it is `unauthenticated`, it
+        applies to all commands, and a command may have at most 10 arguments of 16 KiB each.
         """
 
     def feed(self, data: bytes) -> None:

@@ -36,8 +36,8 @@ class GroupTable:
         """
     @property
     def can_combine(self) -> bool:
-        """Whether calling `combine` may shrink the table. It is False if a built-in aggregation has
-        already absorbed all values."""
+        """Whether calling `combine` may shrink the table. It is False if the table has already
+        merged each key's values itself, with a built-in aggregation such as `Sum`."""
     @property
     def keys(self) -> int: ...
     @property
@@ -226,8 +226,8 @@ class MapLoop:
         """Call `map_function(document, record)` for each of `records[first:]`, and collect the
         output rows. Return the index of the next record to map.
 
-        It returns early once it is `full`, but never in the middle of a record. The other arguments
-        are those of `GroupTable.feed`.
+        It returns early once so many rows are collected that `full` is True, but never in the
+        middle of a record. The other arguments are those of `GroupTable.feed`.
         """
     @property
     def full(self) -> bool: ...

@@ -74,8 +74,8 @@ class RecordBatch:
         """
 
     def put_missing_end(self, group: int, index: int, term: int) -> None:
-        """Append a record which says that a Raft group's log once reached `index` and `term`, and
-        that some of its entries were lost to damage."""
+        """Append a record which says that a Raft group's log once reached `index` and `term`,
+        although some entries up to there were later lost because the log's files were damaged."""
 
 def scan(
     data: bytes | bytearray | memoryview, start: int, seed: int, position: int, previous: int

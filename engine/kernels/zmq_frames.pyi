@@ -17,11 +17,9 @@ class FrameSocket:
 
     socket: Any
     idle: bool
-    """True if the last poll found no message on this socket, and it has not been used since.
-
-    The arrival of a message does not clear this flag, so code that skips a read because of the flag
-    must clear it at once.
-    """
+    """True if the last poll found no message on this socket, and it has not been used since, so
+    that the caller may skip a read. A message that arrives later does not clear this flag. A caller
+    that skips a read must therefore clear it, or it would never read again."""
     malformed: int
     """Number of messages that were dropped because they did not have exactly one frame. The code
     that reads this counter resets it to 0."""
@@ -56,13 +54,14 @@ class FrameSocket:
         routes: dict[Any, tuple[bytes, int]],
         responses: list[tuple[Any, bytes]],
     ) -> list[tuple[int, int]]:
-        """Send responses to clients through a ROUTER socket. Each is given as (link, body), where
-        the link identifies a client's connection, and is sent in an envelope for the message type
-        `kind`.
+        """Send responses to clients through a ROUTER socket.
 
-        `routes` maps each link to its ZeroMQ route and its link number. Returns (number, errno) for
-        each response that could not be sent, and (0, 0) for each unknown link. Bodies must fit in
-        an envelope.
+        Each of the `responses` is (`Link` that identifies the client, encoded body). It is sent
+        behind a header for the message type `kind`, and must not exceed the size that this header
+        allows. `routes` maps each `Link` to the client's ZeroMQ routing ID and its link number.
+
+        Returns (link number, errno) for each response that could not be sent, or (0, 0) if its
+        client is not in `routes`.
         """
 
 def next_pause(pause: int, contended: bool) -> int:
@@ -133,7 +132,7 @@ class HeartbeatThread:
     def begin_work(self) -> None: ...
     def end_work(self) -> int:
         """Mark the end of an iteration of the event loop. Call it before a `Poller` waits. Returns
-        how often heartbeats were due during the iteration."""
+        the number of times that heartbeats were due during the iteration."""
 
     def close(self) -> None:
         """Remove all frames and end the thread. A second call does nothing."""

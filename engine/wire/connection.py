@@ -121,7 +121,7 @@ class Connection:
             raise UsageError(f"Cannot connect to {self.address!a}: {error.strerror}.") from None
 
     def _disconnect(self) -> None:
-        """Disconnect the socket, before it connects again."""
+        """Disconnect the socket, so that `_dial` can connect it again."""
         if not self._target:
             return
         try:
@@ -175,8 +175,9 @@ class Connection:
                 self._on_welcome(cluster, number, value)
 
     def _on_refused(self, error: EngineError, *, link_unknown: bool = False) -> None:
-        """React to a failed connection: the listener refused this client, speaks another protocol,
-        or has forgotten its link. By default the error is raised."""
+        """Handle the `error` that the server has refused this client, or speaks another protocol.
+        `link_unknown` is True if the server no longer knows the client, which must then repeat the
+        handshake. By default the error is raised."""
         raise error
 
     def _answer_challenge(self, challenge: handshake.Challenge) -> None:

@@ -127,8 +127,12 @@ class CurveClient:
         return self._try_next_server(now) if self.reconnect_at is None else None
 
     def _try_next_server(self, now: Nanos) -> EngineError | None:
-        """Schedule an attempt with the next server key, after the connection ended during the
-        handshake."""
+        """Schedule another connection attempt after the connection has ended during the handshake.
+        It uses the next of the keys that the server may have.
+
+        Returns an error if no such key is known, or if all of them have failed `ROUNDS_MAX` times.
+        Otherwise returns None.
+        """
         servers = self._servers()
         keys = [server.key for server in servers]
         if not keys:
@@ -148,16 +152,18 @@ class CurveClient:
         )
 
     def is_spoofed(self, value: object) -> bool:
-        """Return whether a message claims to come from another member than the one that the
-        server's key belongs to."""
+        """Return whether the field `sender` of a received message has another member ID than the
+        one to which the list of allowed keys binds the server's key. The answer is False if the key
+        is bound to no member, or the message has no such field."""
         member = self.server.member if self.server is not None else 0
         return bool(member) and getattr(value, "sender", member) != member
 
     def revocation_reason(self, now: Nanos) -> EngineError | None:
-        """Return an error if the server's key is no longer allowed, else None. The caller must then
-        disconnect; a connection with another key may be scheduled.
+        """Return an error if the server's key was removed from the list of allowed keys, and
+        otherwise None. The list is checked at most once in `REVOCATION_CHECK`.
 
-        The list of allowed keys is checked at most once in `REVOCATION_CHECK`.
+        After an error, the caller must disconnect. If the server may have another allowed key,
+        `reconnect_at` is set for an attempt with that key.
         """
         if now < self._next_check:
             return None

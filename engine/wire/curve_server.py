@@ -101,7 +101,8 @@ class CurveServer:
         """Sender of the message that is being handled."""
         self._roles, self._counts = roles, counts
         self._links: dict[int, tuple[str, str, int]] = {}
-        """(key, role of the key, descriptor of its connection) by link number."""
+        """For each client that has completed the handshake, by its link number: (its key, the role
+        of that key, the descriptor of its connection)."""
         self._test_key = ""
         self._test_address = ""
         self._open_fds: set[int] = set()
@@ -125,9 +126,9 @@ class CurveServer:
 
     @property
     def connection_use(self) -> tuple[int, int]:
-        """Return the number of open connections, and the number above which authentication is
-        refused. That is 7/8 of the connection limit, which leaves room for connections that are
-        still in their handshake."""
+        """Return the number of open connections, and the number above which new clients are refused
+        at authentication. The latter is 7/8 of the connection limit, which leaves room for
+        connections that are still in their handshake."""
         return len(self._open_fds), self._connection_limit() * 7 // 8
 
     # --- socket setup ----------------------------------------------------------------------------
@@ -325,21 +326,22 @@ class CurveServer:
         return REVOKED if entry is None else entry.role
 
     def bind_link(self, number: int) -> None:
-        """Record that the link with this number belongs to the key that sent the current message,
-        and remember that key's role."""
+        """Record the key and role of the client whose message is being handled, under the link
+        `number` that the handshake gives to that client."""
         self._links[number] = self.sender.key, self.sender_role, self.sender.fd
 
     def is_reader(self, number: int) -> bool:
-        """Return whether a link was opened with a read-only key. The answer cannot go stale,
-        because a link is dropped when the role of its key changes."""
+        """Return whether the client with this link number has authenticated with a read-only key.
+        The answer cannot go stale, because a client is dropped when the role of its key changes."""
         return number in self._links and self._links[number][1] == READER
 
     def release_link(self, number: int) -> None:
         self._links.pop(number, None)
 
     def owns_link(self, number: int) -> bool:
-        """Return whether this link belongs to the key that sent the current message. If so, record
-        the connection on which the message came as the link's connection."""
+        """Return whether the message being handled was sent with the same key as the handshake of
+        the client with this link number. If so, record that this client now uses the connection on
+        which the message came."""
         key, role, _ = self._links.get(number, ("", "", -1))
         if key != self.sender.key:
             return False
@@ -347,8 +349,9 @@ class CurveServer:
         return True
 
     def is_spoofed(self, value: object) -> bool:
-        """Return whether a message claims to come from another member than the one that its
-        sender's key belongs to."""
+        """Return whether the field `sender` of the message being handled has another member ID than
+        the one to which the list of allowed keys binds the sender's key. The answer is False if the
+        key is bound to no member, or the message has no such field."""
         entry = self.keyring.allowed.find(self.sender.key)
         member = entry.member if entry is not None else 0
         return bool(member) and getattr(value, "sender", member) != member
@@ -361,10 +364,12 @@ class CurveServer:
         return monotonic() >= self._next_check
 
     def revoked_links(self, down: Container[int]) -> list[int]:
-        """Reload the list of allowed keys. Return the numbers of the links whose keys were removed
-        or given another role, and close their connections.
+        """Reload the list of allowed keys, and disconnect the clients whose keys were removed or
+        given another role. Return their link numbers. Nothing is done if the list cannot be loaded.
 
-        `down` has the numbers of the links that currently have no connection.
+        A connection that has not completed the handshake cannot be traced to its key. So if a key
+        that was accepted earlier is no longer allowed, all such connections are closed too. `down`
+        has the link numbers of the clients that currently have no connection.
         """
         self._next_check = monotonic() + REVOCATION_CHECK_SECONDS
         allowed = self.keyring.allowed

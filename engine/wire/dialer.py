@@ -49,11 +49,12 @@ class Dialer(Connection, Closeable):
         self._down_since: float | None = monotonic()
 
     def connect(self, seconds: float | None) -> Link:
-        """Connect, authenticate, and return our link: role, node and incarnation.
+        """Connect and authenticate. Return the identity under which the server knows this client:
+        its role, node number and incarnation.
 
-        Waits for a server that has not started yet. Raises ConnectionFailed after `seconds` (None:
-        never), if the server's process ends, or if the server cannot authenticate itself;
-        RefusedError with the reason that the server gives.
+        It waits for a server that has not started yet. Raises ConnectionFailed after `seconds`
+        (None: never), if the server's process ends, or if the server cannot authenticate itself.
+        Raises RefusedError if the server refuses this client.
         """
         deadline = None if seconds is None else monotonic() + seconds
         self._dial()
@@ -104,10 +105,12 @@ class Dialer(Connection, Closeable):
     # --- waiting ---------------------------------------------------------------------------------
 
     def _wait(self, event: int, deadline: float | None) -> bool:
-        """Wait for the socket or a connection event. Return False if the deadline passed.
+        """Wait until the socket is ready for `event` (`zmq.POLLIN` or `zmq.POLLOUT`), or its
+        connection changes. It may return earlier, so the caller must check again. Returns False if
+        `deadline` has passed.
 
-        Raises ConnectionFailed if the server's process ended, or an established link has been down
-        too long.
+        Raises ConnectionFailed if the server's process has ended, its key was revoked, or the
+        connection has been lost for longer than the reconnect timeout.
         """
         if self._curve is not None:
             self._disconnect_if_revoked(self._curve)

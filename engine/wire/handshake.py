@@ -60,7 +60,8 @@ class HandshakeRefused(Record):
 
 @register_message(6)
 class Resume(Record):
-    """Message with which a client that has reconnected continues its link on the new connection."""
+    """Message with which a client that has reconnected makes itself known on the new connection, so
+    that it keeps its identity without a new handshake."""
 
 
 @register_message(7)

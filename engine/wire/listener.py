@@ -24,18 +24,20 @@ if TYPE_CHECKING:
     from engine.wire.curve_server import CurveServer
 
 ASSIGNED_NODE_FIRST = 1_000_000
-"""First node number that a listener assigns to clients that bring none. Lower numbers are left for
-the server to assign, as to its own workers."""
+"""First node number (ID of a client) that a listener assigns to clients that connect without one.
+Lower numbers are reserved for clients whose numbers the server has chosen itself, such as the
+workers that it starts."""
 CHALLENGES_MAX = 256
 KEEPALIVES_MAX = 8
 LINK_TIMEOUT = 60.0
-"""Seconds after which a disconnected link expires. Most broken connections return within a second;
-a peer that returns later is refused with "link" and repeats the handshake."""
+"""Seconds after which a listener forgets a client that has no connection. Most clients reconnect
+within a second. One that returns after this timeout is refused with the reason "link", and repeats
+the handshake."""
 
 RECEIVE_STEP, UNBATCHED_MAX = 256, 128
-"""`poll` reads frames in steps of `RECEIVE_STEP`. It stops early once it has `UNBATCHED_MAX`
-messages that must be decoded one by one, since each of those costs about as much as twenty batched
-requests."""
+"""`poll` reads `RECEIVE_STEP` frames at a time. It stops early once it has `UNBATCHED_MAX` messages
+that it must decode itself. Each of those costs about as much as twenty requests that it passes on
+undecoded, in a `RequestBatch`."""
 
 _NODE_MAX = 1 << 32
 _INCARNATION_MAX = 1 << 62
@@ -91,8 +93,9 @@ class Listener(Closeable):
         self._batched_kinds = batched_kinds
         self._batched_requests: list[tuple[Link, bytes]] = []
         self._links_by_header: dict[bytes, tuple[bytes, Link]] = {}
-        """Maps the header bytes of a batched request, without the length field, to the sender's
-        (ZeroMQ routing ID, link). This identifies the sender without parsing the header."""
+        """Identifies the sender of a request for a `RequestBatch` without parsing its header. It
+        maps the header's bytes, without the length field, to the sender's (ZeroMQ routing ID,
+        `Link`)."""
         self._routes: dict[Link, tuple[bytes, int]] = {}
         """The ZeroMQ routing ID and the link number of each connected client, by its link."""
         self._peers: dict[int, _Peer] = {}
@@ -220,9 +223,9 @@ class Listener(Closeable):
         return events
 
     def _receive_frames(self, frames: int, size: int) -> tuple[list[Any], list[Any]]:
-        """Receive up to `frames` frames of about `size` bytes in total, and return (batched
-        requests, other messages). Stop early if there are many other messages, which are slow to
-        handle."""
+        """Receive up to `frames` frames of about `size` bytes in total. Return two lists: the
+        requests that are passed on undecoded in a `RequestBatch`, and all other messages. Stop
+        early if there are many of the latter, which are slow to handle."""
         receive, links = self._frames.receive, self._links_by_header
         requests, others = receive(min(frames, RECEIVE_STEP), size, links)
         count = len(requests) + len(others)
@@ -364,11 +367,11 @@ class Listener(Closeable):
             self._accept(route, hello, name)
 
     def _drop_revoked(self, curve_server: CurveServer) -> None:
-        """Drop the links whose keys are no longer allowed, then answer waiting authentication
-        requests.
+        """If it is time to check the list of allowed keys, drop the clients whose keys are no
+        longer allowed. In any case, then answer the waiting authentication requests.
 
-        In this order, the socket's monitor has already reported every connection whose key was
-        accepted, so none escapes the check.
+        The order matters. A connection that is accepted here is not yet known from the socket's
+        monitor, so a check right afterwards would miss it.
         """
         if curve_server.check_due:
             for number in curve_server.revoked_links(self._down_since):
@@ -400,9 +403,12 @@ class Listener(Closeable):
         self._send(route, number, handshake.Welcome(peer.link.node, peer.link.incarnation))
 
     def _replace_earlier(self, link: Link) -> bool:
-        """Make way for the new `link` by dropping any existing link of the same node, and return
-        True. Return False instead if the existing link is of a later incarnation, or belongs to
-        another key."""
+        """Drop any earlier client with the same role and node number as `link`, the client that is
+        connecting, and return True.
+
+        Return False and drop nothing if the new client must be refused: the existing one has a
+        higher incarnation (it was started later), or has authenticated with another key.
+        """
         number = self._number_of_node.get((link.role, link.node))
         if number is not None:
             peer = self._peers[number]
@@ -433,8 +439,12 @@ class Listener(Closeable):
         return self._check_sent(number, self._frames.send(route, frame, b""))
 
     def _check_sent(self, number: int, error: int) -> bool:
-        """Return whether a send to the link `number` succeeded, given its errno `error`. If the
-        connection is gone, mark the link as down. Any error but that or a full queue is raised."""
+        """Return whether a send to the client with the link `number` has succeeded. `error` is the
+        errno of the send, or 0.
+
+        If the client's connection is gone, it is marked as disconnected. Raises ZMQError for any
+        error other than a lost connection or a full queue.
+        """
         if error == zmq.EHOSTUNREACH:
             self._mark_down(number)
         elif error not in (0, zmq.EAGAIN):
@@ -468,8 +478,8 @@ class Listener(Closeable):
         self._routes.pop(link, None)
 
     def _header_prefixes(self, number: int) -> list[bytes]:
-        """Return, for each kind of message that is batched, the header with which it arrives on the
-        link `number`, without the length field."""
+        """Return the headers, without their length field, with which requests from the client with
+        the link `number` begin. There is one for each of the `batched_kinds` of messages."""
         kinds = self._batched_kinds
         return [envelope.pack(kind, self.cluster, number, b"")[:PREFIX_BYTES] for kind in kinds]
 

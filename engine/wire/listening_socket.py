@@ -54,9 +54,9 @@ def client_descriptor_limit() -> int | None:
 
 
 def leaves_reserve(fd: int) -> bool:
-    """Return whether a new client connection with the descriptor `fd` leaves enough descriptors
-    free (see `RESERVE`). A new descriptor gets the lowest free number, so `fd` shows how many at
-    least are in use."""
+    """Return whether enough file descriptors remain free (see `RESERVE`) to accept the new client
+    connection `fd`. A new descriptor gets the lowest free number, so all numbers below `fd` are in
+    use."""
     limit = client_descriptor_limit()
     return limit is None or fd < limit
 

@@ -80,7 +80,8 @@ class ReconnectingDialer(Connection):
 
     def poll(self, frames: int = POLL_FRAMES_MAX) -> list[Event]:
         """Advance the connection and its handshake without blocking. Return the events: up to
-        `frames` received messages, and any changes of the link."""
+        `frames` received messages, and a `LinkChanged` whenever the server has become reachable or
+        unreachable."""
         for event in self._monitored.events():
             self._drop_link()
             self._connected = event == zmq.EVENT_HANDSHAKE_SUCCEEDED
@@ -113,7 +114,8 @@ class ReconnectingDialer(Connection):
         return events
 
     def _check_server_key(self, curve_client: CurveClient) -> None:
-        """Reconnect when due, and disconnect from a server whose key is no longer allowed."""
+        """Disconnect from the server if its key is no longer allowed. Reconnect if `curve_client`
+        has scheduled an attempt, and its time has come."""
         now = monotonic_ns()
         if (why := curve_client.revocation_reason(now)) is not None:
             self._disconnect()

@@ -76,8 +76,8 @@ class FieldType(Record):
     values need no conversion to or from msgpack."""
     plain_shape: PlainShape | None = None
     columns: tuple[FieldType, ...] = ()
-    """For a fixed-length `tuple[X, Y]` that needs no conversion, the field types of X and Y; else
-    empty."""
+    """If the annotation is a fixed-length tuple such as `tuple[X, Y]`, and its values need no
+    conversion to or from msgpack: the field types of X and Y. Otherwise it is empty."""
 
 
 # --- classes -------------------------------------------------------------------------------------
@@ -94,8 +94,8 @@ class MessageSchema:
         """The Python type of each field, for a fast check. None unless every field has exactly one
         type and needs no conversion."""
         self.extra_checks: tuple[tuple[int, Check], ...] = ()
-        """(index, check) for the fields that `exact_types` alone cannot validate, such as
-        tuples."""
+        """(index of the field, checking function) for each field for which the right Python type is
+        not enough, such as a tuple, whose items must be checked too."""
         self.scalars: tuple[type | None, ...] = ()
         """The types of the scalar fields, for a fast check when `exact_types` is None.
         `pick_scalars` selects these fields from a message."""
@@ -271,7 +271,8 @@ _KEYS = frozenset((str, int, bytes))
 
 
 def _compile_annotation(hint: Any, unfinished: dict[type, MessageSchema]) -> FieldType:
-    """Return the field type of an annotation; TypeError if the grammar does not allow it."""
+    """Compile the annotation `hint` into a `FieldType`. Raises TypeError if a message cannot have a
+    field of that type."""
     if hint in _SCALARS:
         scalar = _flat_type(hint, lambda value: type(value) is hint)
         return scalar if hint in (float, str) else scalar._replace(plain_shape=(hint, ()))
@@ -335,7 +336,7 @@ def _optional_type(field_type: FieldType) -> FieldType:
 
 
 def _array_type(field_type: FieldType) -> FieldType:
-    """Field type of `tuple[X, ...]`."""
+    """Return the `FieldType` for `tuple[X, ...]`, given that of X."""
     if field_type.check is None:
         return FieldType(_convert_items(field_type.load), _convert_items(field_type.dump))
     check_all = _check_of_all(field_type)
@@ -343,8 +344,9 @@ def _array_type(field_type: FieldType) -> FieldType:
 
 
 def _check_of_all(field_type: FieldType) -> Check:
-    """Return a function that checks a whole sequence of values of one type that needs no
-    conversion. Tuples are checked column by column, so that the loops run in C."""
+    """Return a function that checks whether all values in a sequence have the type `field_type`,
+    which must need no conversion to or from msgpack. If the values are tuples, all their first
+    items are checked at once, then all second ones, and so on, so that the loops run in C."""
     if field_type.exact_type in _SCALARS:
         all_have_type = frozenset((field_type.exact_type,)).issuperset
         return lambda values: all_have_type(map(type, values))
@@ -373,7 +375,8 @@ def _convert_items(convert: Convert) -> Convert:
 
 
 def _fixed_array_type(field_types: tuple[FieldType, ...]) -> FieldType:
-    """Field type of `tuple[X, Y]`."""
+    """Return the `FieldType` for a fixed-length tuple such as `tuple[X, Y]`, given those of its
+    items."""
     exact_types = tuple(field_type.exact_type for field_type in field_types)
     checks = tuple(field_type.check for field_type in field_types if field_type.check)
     if len(checks) < len(field_types):
