@@ -1,4 +1,4 @@
-"""Containers of 200,000 members pass through every way to copy them."""
+"""Large containers pass through every way to copy them. In a soak they have 200,000 members."""
 
 from __future__ import annotations
 
@@ -6,15 +6,17 @@ import json
 from time import time
 
 import pytest
-from raw_redis_client import RawRedisClient
+from raw_redis_client import RawRedisClient, encode_command
 from service_manager import free_ports
 from shards.running_store import move_shard, sharded_store
-from support import WATCHDOG, engine
+from support import WATCHDOG, ci_or_full, engine
 
 from engine.kv.client import Store
+from engine.kv.client.key_records import PART_ROWS
 
 pytestmark = pytest.mark.processes
-MEMBERS, PENDING = 200_000, 20_000
+MEMBERS, PENDING = ci_or_full((2 * PART_ROWS + 1000, PART_ROWS + 1000), (200_000, 20_000))
+"""Enough for a first, a middle and a last part of each container."""
 AT = int(time() * 1000) + 86_400_000
 
 
@@ -77,6 +79,8 @@ def test_containers_survive_import_move_backup_restore_and_export(tmp_path):
         succeeds("kv", "export", last, "--cluster", folder, "--timeout", WATCHDOG)
         # These read the rows that an export leaves out.
         assert client.call("zcount", "zset", "-inf", "inf") == b":%d\r\n" % MEMBERS
-        assert b"b\r\n$5\r\n%d" % (PENDING // 2) in client.call("xpending", "stream", "g")
-    is_equal = joined(last.read_text().splitlines()) == records  # pytest would print each member
+        assert encode_command("b", str(PENDING // 2)) in client.call("xpending", "stream", "g")
+    lines = last.read_text().splitlines()
+    assert len(lines) >= 3 * len(records)
+    is_equal = joined(lines) == records  # pytest would print each member
     assert is_equal

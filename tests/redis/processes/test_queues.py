@@ -38,7 +38,9 @@ from engine.waiting import pause
 
 pytestmark = pytest.mark.processes
 
-JOBS = 1000
+JOBS = 1000 if ci_or_full(ci=False, full=True) else 50
+"""Least number of jobs of each library. Whatever it is, every worker does a job after each fault.
+RQ forks for each job, which costs most of the test's processor time."""
 OUTAGE_SECONDS = ci_or_full(10, 30)
 """Longer than the 5 s after which a replica closes the connection of a command."""
 TAG = "{jobs}"
