@@ -156,7 +156,7 @@ def measure_async_rate(
 
     async def measure() -> float:
         async with AsyncStore(folder) as store:
-            await load(store, keys, asyncio.sleep(0.5), clients, ttl=ttl)
+            await load(store, keys, asyncio.sleep(min(0.5, seconds)), clients, ttl=ttl)
             begin = time.perf_counter()
             done = await load(store, keys, asyncio.sleep(seconds), clients, ttl=ttl)
             return len(done) / (time.perf_counter() - begin)

@@ -12,7 +12,7 @@ from support import import_or_skip, in_soak, run
 from engine.bench.machine import IN_MEMORY, filesystem
 
 FOLDER = ROOT / "benchmarks"
-SHORT = ("--rounds", "1", "--seconds", "0.2")
+SHORT = ("--rounds", "1", "--seconds", "0.05")
 
 pytestmark = [
     pytest.mark.processes,
