@@ -21,6 +21,7 @@ from support import (
     IN_CI,
     WATCHDOG,
     CommandResult,
+    ci_or_full,
     engine,
     engine_command,
     eventually,
@@ -34,7 +35,14 @@ from support import (
 from engine.testing.kill_tests.server_chaos.faults import KINDS
 from engine_cmd.instruments.verdicts import EXIT_CODES
 
-pytestmark = pytest.mark.processes
+pytestmark = [
+    pytest.mark.processes,
+    pytest.mark.forked_programs(
+        "engine_cmd.instruments.chaos",
+        "engine_cmd.instruments.chaos_server",
+        "engine.testing.kill_tests.server_chaos.runner",
+    ),
+]
 
 ETCD, SESSION, OWN_RAFT = (text for _, text in blocks_of(ROOT / "docs/instruments/clusters.md"))
 RAFT = (ROOT / "tests/testing/programs/clusters/small_raft.py").read_text()
@@ -44,6 +52,13 @@ ORDINARY_USER = "unshare", "--user", "--map-user=1000", "--map-group=1000"
 """Starts a program without any rights of root, even if root runs the tests."""
 FORBID = 'echo 0 > /proc/sys/user/max_net_namespaces && exec "$@"'
 WITHOUT_NAMESPACES = "unshare", "--map-root-user", "sh", "-c", FORBID, "sh"
+FRUGAL_ETCD = {
+    "ETCD_HEARTBEAT_INTERVAL": "50",
+    "ETCD_ELECTION_TIMEOUT": "400",
+    "GOMAXPROCS": "1",
+    "GOGC": "400",
+}
+"""Variables that save processor time: the clients go on sending during each election."""
 IN_SHARED_FOLDER = """
 import os
 
@@ -93,11 +108,19 @@ def changed(code: str, old: str, new: str) -> str:
 # --- the examples of the manual ------------------------------------------------------------------
 
 
-def test_etcd_passes_all_faults() -> None:
+@pytest.fixture
+def etcd(monkeypatch: pytest.MonkeyPatch) -> None:
     require_program("etcd", "etcd-server")
-    report = report_of("ok", ETCD, ONE_ROUND, "--evidence=run")
+    for name, value in ci_or_full(FRUGAL_ETCD, {}).items():
+        monkeypatch.setenv(name, value)
+
+
+def test_etcd_passes(etcd: None) -> None:
+    """Only a soak gives etcd all kinds of faults. The small Raft gets them in every run."""
+    kinds = ci_or_full(["pause", "power-loss"], list(KINDS))
+    report = report_of("ok", ETCD, ONE_ROUND, f"--only={','.join(kinds)}", "--evidence=run")
     faults = report["faults"]
-    assert ({fault["kind"] for fault in faults}, report["left_out"]) == (set(KINDS), None)
+    assert ({fault["kind"] for fault in faults}, report["left_out"]) == (set(kinds), None)
     assert {"n1", "n2", "n3"} == {one["nodes"][0] for one in faults if one["kind"] == "pause"}
     assert any(fault["changed_files"] and len(fault["nodes"]) == 3 for fault in faults)
     checked = json.loads(engine("verify", "run/history.jsonl", "--model=register", "--json").out)
@@ -105,11 +128,10 @@ def test_etcd_passes_all_faults() -> None:
     assert checked["operations"] == report["writes"] + report["reads"] + report["unknown"]
     rows = [*map(json.loads, Path("run/history.jsonl").read_text().splitlines())]
     assert True in {row["result"] for row in rows if row["op"] == "cas"}
-    assert report["unknown"] > 0  # the client has no timeout, and hangs in a partition
+    assert report["unknown"] > 0  # the client has no timeout, and hangs during a fault
 
 
-def test_etcd_with_serializable_reads_fails_as_the_manual_shows() -> None:
-    require_program("etcd", "etcd-server")
+def test_etcd_with_serializable_reads_fails_as_the_manual_shows(etcd: None) -> None:
     ran = chaos(changed(ETCD, "serializable=False", "serializable=True"), UNTIL_FAILURE)
     assert ran.code == 1, ran
     found = re.search(r"^failed: .*: (put|cas) (\S+) (\S+) was \w+ .*through n\d", ran.out, re.M)
@@ -133,10 +155,18 @@ def test_example_for_a_students_raft_finds_a_lost_write(monkeypatch: pytest.Monk
 # --- a small Raft --------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("nodes", [1, 3, pytest.param(5, marks=in_soak)])
-def test_correct_raft_passes_and_leaves_nothing(nodes: int) -> None:
-    report = report_of("ok", RAFT, ONE_ROUND, f"--nodes={nodes}")
-    assert len({fault["kind"] for fault in report["faults"]}) == (5 if nodes > 1 else 4)
+@pytest.mark.parametrize(
+    ("flags", "kinds"),
+    [
+        ("--nodes=1 --only=pause,power-loss", 2),
+        ("--nodes=3", 5),
+        pytest.param("--nodes=1", 4, marks=in_soak),
+        pytest.param("--nodes=5", 5, marks=in_soak),
+    ],
+)
+def test_correct_raft_passes_and_leaves_nothing(flags: str, kinds: int) -> None:
+    report = report_of("ok", RAFT, ONE_ROUND, *flags.split())
+    assert len({fault["kind"] for fault in report["faults"]}) == kinds
     assert (report["outages"], os.listdir()) == ([], ["cluster.py"])
 
 
