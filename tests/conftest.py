@@ -9,6 +9,7 @@ last line.
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import gc
 import os
 import shutil
@@ -132,6 +133,18 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.collect()
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
+    """Let one xdist worker at a time import a test module. The first one rewrites its assertions
+    and saves the bytecode, which the others then only read."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with open(collector.path, "rb") as source:
+        with contextlib.suppress(OSError):  # some network file systems have no locks
+            fcntl.flock(source, fcntl.LOCK_EX)
+        return (yield)
 
 
 @pytest.hookimpl(wrapper=True)
