@@ -2,7 +2,8 @@
 processor time of a short command, a small job or a replica's start.
 
 In `FOLDERS`, the commands of the store and `engine mr` are forked (`forked_process`), and so are
-the servers of those who ask for `shared_keeper`. Two marks of a module change that:
+the servers of those who ask for `shared_keeper`. In `CRASH_FOLDER`, `engine crash` is forked. Two
+marks of a module change that:
 
 * `forked_programs(MODULE, …)`: also fork `python -c`, `engine chaos` and `engine bench`, in any
   folder, with these further imports if they are installed;
@@ -44,6 +45,8 @@ engine.kv.admin.lifecycle engine.kv.class_data engine.kv.class_folder engine.kv.
 engine.kv.hosts.replica engine.shards.deployments.store_start
 engine.testing.chaos.failpoint_hooks engine.testing.chaos.proxy.connection engine.wire.curve_server
 engine_cmd.raft msgpack psutil"""
+CRASH_FOLDER = Path(__file__).parents[1] / "testing/crash"
+CRASH_MODULES = f"{COMMAND_MODULES} engine_cmd.instruments.crash engine.testing.crash.runner"
 FOLDER_MODULES = {
     "redis": " ".join(REDIS_MODULES),
     "labs": """engine.labs.disk_replica engine.labs.locks.process engine.labs.views.process
@@ -87,6 +90,8 @@ def forked_processes(request: pytest.FixtureRequest) -> Iterator[None]:
     keepers = dict.fromkeys(["mr", *(("-c", "chaos", "bench") if programs else ())], jobs)
     if any(request.path.is_relative_to(Path(__file__).parents[1] / name) for name in FOLDERS):
         keepers |= dict.fromkeys(STORE_VERBS, shared_keeper)
+    elif request.path.is_relative_to(CRASH_FOLDER):
+        keepers = {"crash": partial(_keeper_with, CRASH_MODULES)}
     elif not programs:
         yield
         return

@@ -217,7 +217,8 @@ def test_check_that_hangs_after_a_failure_ends_the_runs():
     assert report["summary"].endswith("after 1 of 1 run with a failure at 1 of 3 places")
 
 
-def test_failure_leaves_evidence_and_a_line_that_repeats_it():
+def test_failure_leaves_evidence_and_a_line_that_repeats_it(monkeypatch):
+    monkeypatch.setenv("PYTHONHASHSEED", "random")  # no fork: the line shows how engine was started
     report = crash(RENAME, OLD_OR_NEW)
     assert Path(report["findings"][0]["kept"]).resolve().parent == Path(report["evidence"])
     again = json.loads(run(["sh", "-c", report["repeat"]]).out)

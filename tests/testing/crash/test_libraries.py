@@ -4,7 +4,7 @@ import shlex
 from pathlib import Path
 
 import pytest
-from support import ci_or_full, engine_command, import_or_skip, run
+from support import ci_or_full, engine_command, import_or_skip, in_soak, run
 from testing.crash.crash_runs import causes, crash, python, python_check
 
 pytestmark = pytest.mark.processes
@@ -21,8 +21,8 @@ for number in (1, 2):
 db.close()
 """
 AUDIT = """
-import sqlite3, sys
-db = sqlite3.connect("data/db")
+import _sqlite3, sys  # the package sqlite3 around it would double the time of each check
+db = _sqlite3.connect("data/db")
 assert db.execute("pragma integrity_check").fetchall() == [("ok",)]
 [(a, b)] = db.execute("select * from a, b")
 assert a == b
@@ -37,10 +37,10 @@ assert sys.argv[1] == "consistent" or a >= len(sys.stdin.readlines())
         ("delete", "normal", None, False),  # only a weak checksum detects a torn journal
         ("delete", "full", True, False),  # the removal of the journal is not synced
         ("delete", "extra", True, True),
-        ("wal", "off", False, False),
+        pytest.param("wal", "off", False, False, marks=in_soak),
         ("wal", "normal", True, False),
         ("wal", "full", True, True),
-        ("wal", "extra", True, True),
+        pytest.param("wal", "extra", True, True, marks=in_soak),
     ],
 )
 def test_sqlite(journal, synchronous, is_consistent, is_durable):
