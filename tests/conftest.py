@@ -207,6 +207,14 @@ def token(tmp_path: Path) -> str:
     return path
 
 
+@pytest.fixture(scope="session")
+def bytecode(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Folder for PYTHONPYCACHEPREFIX that all workers of a run share. Without that variable, each
+    `engine bench mr` compiles engine and the standard library into a new folder."""
+    base = tmp_path_factory.getbasetemp()
+    return (base.parent if hasattr(request.config, "workerinput") else base) / "bytecode"
+
+
 @pytest.fixture(scope="session", autouse=True)
 def nothing_left_behind() -> Iterator[None]:
     """Fail the run if processes or temporary files outlive their tests."""

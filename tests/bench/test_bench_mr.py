@@ -29,13 +29,12 @@ ONCE = ("--workers", "2,2", "--rounds", "1")
 
 
 @pytest.fixture(scope="module")
-def bytecode(tmp_path_factory):
+def bytecode(bytecode):
     """Return a folder with the byte code of a job; compiling it would count as planning."""
-    cache = tmp_path_factory.mktemp("bytecode")
-    environment = os.environ | {"PYTHONPYCACHEPREFIX": str(cache), "PYTHONDONTWRITEBYTECODE": ""}
+    environment = os.environ | {"PYTHONPYCACHEPREFIX": str(bytecode), "PYTHONDONTWRITEBYTECODE": ""}
     command = [sys.executable, "-m", "engine_cmd.main", "mr", "run", f"{JOBS}:Lines", str(JOBS)]
     assert run([*command, "--top=1", "--workers=1"], env=environment).code == 0
-    return cache
+    return bytecode
 
 
 @pytest.fixture(autouse=True)

@@ -34,11 +34,6 @@ HERE = Path(__file__).parent
 LINES = 4
 
 
-@pytest.fixture(scope="module")
-def bytecode(tmp_path_factory):
-    return tmp_path_factory.mktemp("bytecode")
-
-
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
     shutil.copy(HERE / "limited_jobs.py", tmp_path / "jobs.py")

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from support import WATCHDOG, engine
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.forked_programs("engine_cmd.instruments.bench")]
 
 STORED = Path(__file__).parents[1] / "stored"
 COMMITS = {"0.3": "7ed29e8f", "0.4": "7e1d25fd"}
@@ -27,6 +27,11 @@ SAVED = [("0.3", "mr"), ("0.3", "kv"), *product(["0.4"], COMMANDS)]
 JOB_METRICS = {"mb_per_second", "cpu_seconds", "largest_mb"}
 STORE_METRICS = {"ops_per_second", "p50_ms", "p99_ms"}
 EXIT_CODES = {"ok": 0, "worse": 1, "undecided": 5}
+
+
+@pytest.fixture(autouse=True)
+def shared_bytecode(bytecode, monkeypatch):
+    monkeypatch.setenv("PYTHONPYCACHEPREFIX", str(bytecode))
 
 
 def saved(release, name):

@@ -12,7 +12,7 @@ from web.browser.layout import check_layout
 
 from engine.web.plots import axis_for
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.forked_programs("engine_cmd.instruments.bench")]
 
 HOSTILE = '<img src=x onerror="window.planted=1">&amp;' + "z" * 150
 PROGRAM = "<img src=x>"
@@ -64,7 +64,8 @@ def tab(tmp_path_factory):
 
 
 @pytest.mark.parametrize("kind", COMMANDS)
-def test_page_shows_the_figures_and_loads_nothing(kind, tab, tmp_path):
+def test_page_shows_the_figures_and_loads_nothing(kind, tab, tmp_path, bytecode, monkeypatch):
+    monkeypatch.setenv("PYTHONPYCACHEPREFIX", str(bytecode))
     (tmp_path / "job.py").write_text(JOB)
     (tmp_path / f"{HOSTILE}.txt").write_text("a line\nanother one\n" * 10_000)
     shutil.copy(shutil.which("sleep"), tmp_path / PROGRAM)
