@@ -16,8 +16,9 @@ from support import CACHE, IN_CI, run
 
 ROOT = Path(__file__).parents[2]
 RELEASES = {"0.1": "e89d710", "0.2": "bbe4c5b", "0.3": "7ed29e8f", "0.4": "7e1d25fd"}
-UNUSED_KERNELS = """corpus count_merge counts fields groups histories history_parser linear
-linearizability lines load ngrams record_sort shuffle small_files text_generator words"""
+UNUSED_KERNELS = """corpus count_merge counts fields frequencies groups histories history_parser
+html_tags linear linearizability lines load ngrams parquet_pages record_sort row_groups shuffle
+small_files tar_headers text_generator tokens words"""
 """Kernels of jobs, benchmarks and the checker, which are half of a release's build."""
 COMPILER_FLAGS = "-O0 -Wno-misleading-indentation"
 
