@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 from collections import Counter
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -37,10 +38,10 @@ def effect_of_acks(node: SimulatedNode, kind: int) -> str:
     return "reads confirmed" if ready.reads else ""
 
 
-def count_wrong_deferrals(seed: int, kinds: Counter[int]) -> list[str]:
+def wrong_deferrals(seed: int, kinds: Counter[int]) -> Iterator[str]:
     cluster = staged_group(seed, LAB_TIMEOUTS)
     cluster.on_read_ready = lambda *read: None  # type: ignore[method-assign]  # they are ours
-    effects, context = [], 10_000
+    context = 10_000
     for step in range(4000):
         assert cluster.queue.step()
         leader = cluster.leader()
@@ -49,20 +50,19 @@ def count_wrong_deferrals(seed: int, kinds: Counter[int]) -> list[str]:
         kind = deferrable_acks(leader.raft)
         kinds[kind] += 1
         if kind and (effect := effect_of_acks(leader, kind)):
-            effects.append(effect)
+            yield effect
         if step % 40 == 0:
             context += 1
             body = b"%d" % context
             leader.deliver(Propose(context, ((crc32c(body), body),)))
         elif step % 40 == 20:
             leader.deliver(RequestReadIndex(context))
-    return effects
 
 
 def test_deferrable_acks_change_nothing() -> None:
     kinds: Counter[int] = Counter()
     for seed in range(2):
-        assert count_wrong_deferrals(seed, kinds) == []
+        assert list(wrong_deferrals(seed, kinds)) == []
     assert min(kinds[kind] for kind in (NO_ACKS, DISK_ACKS, ALL_ACKS)) > 50, kinds
 
 
@@ -75,4 +75,4 @@ def test_deferrable_acks_change_nothing() -> None:
 )
 def test_wrongly_deferred_acks_are_detected(wrong: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(globals(), "deferrable_acks", wrong)
-    assert any(count_wrong_deferrals(seed, Counter()) for seed in range(2))
+    assert any(any(wrong_deferrals(seed, Counter())) for seed in range(2))

@@ -62,6 +62,12 @@ def ci_or_full(ci: T, full: T) -> T:
     return full
 
 
+def seed_count(ci: int, full: int) -> int:
+    """Return a number of seeds, like `ci_or_full`. A soak, whose seeds are new in each run, may
+    have twice as many as `SOAK_FACTOR` allows."""
+    return ci_or_full(2 * ci, full) if ci_or_full(ci=False, full=True) else ci
+
+
 needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 in_soak = pytest.mark.skipif(ci_or_full(True, False), reason="runs in `make soak`")
 

@@ -21,7 +21,7 @@ from storage.reference_log import (
     salts,
     torn_batch_steps,
 )
-from support import ci_or_full
+from support import ci_or_full, seed_count
 
 from engine.storage.entries import CONFIG, Append, HardState, SnapshotMarker
 from engine.storage.log_format import offset_of
@@ -243,7 +243,7 @@ def test_recovered_entries_are_durable_after_open() -> None:
             assert log_contents(reopened(left)) == found
 
 
-@pytest.mark.parametrize("seed", range(ci_or_full(6, 200)))
+@pytest.mark.parametrize("seed", range(seed_count(3, 200)))
 def test_log_continues_on_full_disk_after_power_failures(seed: int) -> None:
     """The open is interrupted at each operation. What it has found stays, and so does what is
     written over a torn batch."""

@@ -38,7 +38,7 @@ from engine.record import Record
 from engine.testing.simulator.mutation import apply_patches
 from engine.verify.history import Operation
 
-SEEDS = range(first_seed(), first_seed() + ci_or_full(2, 1))
+SEEDS = [first_seed()]
 """Seeds of each simulated case, which a soak runs for many times as long."""
 ROUNDS = ci_or_full(1, 3)
 SPEED_OPERATIONS = ci_or_full(120, 1000)

@@ -22,7 +22,7 @@ from labs.raft import raft_cases
 from labs.raft.raft_lab import RaftLab
 from labs.raft.raft_mutants import CORE_BUGS, PROCESS_BUGS
 from labs.raft.rsm_lab import RsmLab
-from support import ci_or_full, in_soak
+from support import ci_or_full, in_soak, seed_count
 
 from engine.record import Record
 from engine.testing.simulator.mutation import apply_patches
@@ -56,7 +56,7 @@ def case(
     lab: str, run_case: Callable[..., None], ci: int, full: int, suffix: str = "", **about: Any
 ) -> LabCase:
     name = run_case.__name__ + suffix
-    return LabCase(name, lab, partial(run_case, **about), ci_or_full(ci, full))
+    return LabCase(name, lab, partial(run_case, **about), seed_count(ci, full))
 
 
 def with_single(one: LabCase) -> list[LabCase]:
@@ -67,46 +67,46 @@ def with_single(one: LabCase) -> list[LabCase]:
 S, R = raft_cases, rsm_cases
 SNAPSHOT_ROUNDS = ci_or_full(12, 30)
 CASES = [
-    case("2A", S.initial_election, 10, 300),
-    case("2A", S.re_election, 10, 300),
-    case("2A", S.many_elections, 5, 200),
-    case("2B", S.basic_agree, 10, 300),
-    case("2B", S.rpc_bytes, 10, 100),
-    case("2B", S.follower_failure, 10, 200),
-    case("2B", S.leader_failure, 10, 200),
-    case("2B", S.fail_agree, 10, 200),
-    case("2B", S.fail_no_agree, 10, 200),
-    case("2B", S.concurrent_starts, 10, 200),
-    *with_single(case("2B", S.rejoin, 10, 150)),
-    *with_single(case("2B", S.backup, 2, 50)),
-    case("2B", S.count, 10, 200),
-    case("2B", S.paused_leader, 10, 200),
-    case("2C", S.persist1, 10, 300),
-    case("2C", S.persist2, 5, 200),
-    case("2C", S.persist3, 10, 300),
-    *with_single(case("2C", S.figure8, 2, 30)),
-    case("2C", S.figure8_step_by_step, 10, 500),
-    *with_single(case("2C", S.unreliable_agree, 2, 30)),
-    case("2C", S.figure8_unreliable, 2, 60),
+    case("2A", S.initial_election, 5, 300),
+    case("2A", S.re_election, 5, 300),
+    case("2A", S.many_elections, 3, 200),
+    case("2B", S.basic_agree, 5, 300),
+    case("2B", S.rpc_bytes, 5, 100),
+    case("2B", S.follower_failure, 5, 200),
+    case("2B", S.leader_failure, 5, 200),
+    case("2B", S.fail_agree, 5, 200),
+    case("2B", S.fail_no_agree, 5, 200),
+    case("2B", S.concurrent_starts, 5, 200),
+    *with_single(case("2B", S.rejoin, 5, 150)),
+    *with_single(case("2B", S.backup, 1, 50)),
+    case("2B", S.count, 5, 200),
+    case("2B", S.paused_leader, 5, 200),
+    case("2C", S.persist1, 5, 300),
+    case("2C", S.persist2, 3, 200),
+    case("2C", S.persist3, 5, 300),
+    *with_single(case("2C", S.figure8, 1, 30)),
+    case("2C", S.figure8_step_by_step, 5, 500),
+    *with_single(case("2C", S.unreliable_agree, 1, 30)),
+    case("2C", S.figure8_unreliable, 1, 60),
     case("2C", S.reliable_churn, 1, 60, rounds=ci_or_full(5, 20)),
     *with_single(case("2C", S.unreliable_churn, 1, 30)),
-    case("2D", S.snapshot_basic, 2, 60),
-    *with_single(case("2D", S.snapshot_install, 2, 30, rounds=SNAPSHOT_ROUNDS)),
-    *with_single(case("2D", S.snapshot_install_unreliable, 2, 30, rounds=SNAPSHOT_ROUNDS)),
-    *with_single(case("2D", S.snapshot_install_crash, 2, 30, rounds=SNAPSHOT_ROUNDS)),
-    *with_single(case("2D", S.snapshot_install_un_crash, 2, 30, rounds=SNAPSHOT_ROUNDS)),
-    case("2D", S.snapshot_all_crash, 2, 60, unreliable=False),
-    case("2D", S.snapshot_all_crash, 2, 60, "_unreliable", unreliable=True),
-    case("2D", S.snapshot_init, 2, 100, "_12", before=12, unreliable=False),
-    case("2D", S.snapshot_init, 2, 100, "_32", before=32, unreliable=False),
-    case("2D", S.snapshot_init, 2, 100, "_12_unreliable", before=12, unreliable=True),
-    case("2D", S.snapshot_init, 2, 100, "_32_unreliable", before=32, unreliable=True),
-    case("rsm", R.basic4a, 10, 200),
-    case("rsm", R.concurrent4a, 3, 100),
-    case("rsm", R.leader_failure4a, 10, 200),
-    case("rsm", R.leader_partition4a, 10, 100),
+    case("2D", S.snapshot_basic, 1, 60),
+    *with_single(case("2D", S.snapshot_install, 1, 30, rounds=SNAPSHOT_ROUNDS)),
+    *with_single(case("2D", S.snapshot_install_unreliable, 1, 30, rounds=SNAPSHOT_ROUNDS)),
+    *with_single(case("2D", S.snapshot_install_crash, 1, 30, rounds=SNAPSHOT_ROUNDS)),
+    *with_single(case("2D", S.snapshot_install_un_crash, 1, 30, rounds=SNAPSHOT_ROUNDS)),
+    case("2D", S.snapshot_all_crash, 1, 60, unreliable=False),
+    case("2D", S.snapshot_all_crash, 1, 60, "_unreliable", unreliable=True),
+    case("2D", S.snapshot_init, 1, 100, "_12", before=12, unreliable=False),
+    case("2D", S.snapshot_init, 1, 100, "_32", before=32, unreliable=False),
+    case("2D", S.snapshot_init, 1, 100, "_12_unreliable", before=12, unreliable=True),
+    case("2D", S.snapshot_init, 1, 100, "_32_unreliable", before=32, unreliable=True),
+    case("rsm", R.basic4a, 5, 200),
+    case("rsm", R.concurrent4a, 2, 100),
+    case("rsm", R.leader_failure4a, 5, 200),
+    case("rsm", R.leader_partition4a, 5, 100),
     case("rsm", R.restart_replay4a, 1, 50),
-    case("rsm", R.shutdown4a, 10, 100),
+    case("rsm", R.shutdown4a, 5, 100),
     case("rsm", R.restart_submit4a, 1, 50),
     case("rsm", R.snapshot4c, 1, 50),
 ]

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain
 from unittest.mock import patch
 
-from support import run
+from support import ci_or_full, run
 
 from engine.testing.simulator.cluster import Process
 from engine.testing.simulator.event_queue import MILLISECOND
@@ -36,8 +36,10 @@ def check_events(reports: Sequence[SeedReport], per_thousand: Mapping[str, float
 
 
 def frequent_events(expected: Mapping[str, int], seeds: int) -> dict[str, float]:
-    """Return half of the expected rates, except of events for which `seeds` are too few."""
-    return {kind: n / 2 for kind, n in expected.items() if n >= 200 or n * seeds >= 5000}
+    """Return half of the expected rates, except of events for which `seeds` are too few. The
+    fresh seeds of a soak need a wider margin than fixed ones."""
+    enough = ci_or_full(ci=2500, full=5000)
+    return {kind: n / 2 for kind, n in expected.items() if n >= 200 or n * seeds >= enough}
 
 
 def check_no_spinning(

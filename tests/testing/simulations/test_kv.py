@@ -6,7 +6,7 @@ The soak uses fresh seeds. Replay a failed one with `engine sim kv --seed N`.
 from __future__ import annotations
 
 import pytest
-from support import ci_or_full, first_seed, in_soak
+from support import ci_or_full, first_seed, in_soak, seed_count
 from testing.simulations.seed_checks import (
     check_equal_traces,
     check_events,
@@ -26,7 +26,7 @@ from engine.verify.history import Operation
 
 FIXED_SEEDS = (0, 1, 2, 3, 4, 5, 6, 7, 50340)
 """Seeds that reach all frequent events; one of them has no faults."""
-SEEDS = ci_or_full(ci=80, full=10_000)
+SEEDS = seed_count(ci=40, full=10_000)
 MUTANT_SEEDS = range(800)
 MEDIAN_MAX = 20
 

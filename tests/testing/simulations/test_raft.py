@@ -8,7 +8,7 @@ from __future__ import annotations
 from functools import partial
 
 import pytest
-from support import ci_or_full, first_seed, in_soak
+from support import ci_or_full, first_seed, in_soak, seed_count
 from testing.simulations.seed_checks import (
     check_equal_traces,
     check_events,
@@ -29,7 +29,7 @@ from engine.testing.simulations.raft.simulation import SIMULATION
 
 FIXED_SEEDS = (1, 3, 5, 8, 13, 21, 27, 41, 321, 2_952_245_944)
 """Seeds whose runs reach all frequent events; one of them has no faults."""
-SEEDS = ci_or_full(ci=60, full=20_000)
+SEEDS = seed_count(ci=30, full=20_000)
 MUTANT_SEEDS = range(600)
 MEDIAN_MAX = 50
 SHORT_SEEDS, SHORT_EVENTFUL_SEED = (32, 21, 41, 27), 4

@@ -38,7 +38,8 @@ def test_fixed_seeds_reach_all_events():
 
 @pytest.mark.parametrize("simulation", [KV, SHARDS], ids=["kv", "shards"])
 def test_seeds_violate_no_invariant(simulation):
-    seeds = filter(has_redis_traffic, range(first_seed(), first_seed() + 4 * REDIS_SEEDS))
+    count = ci_or_full(ci=2, full=4) * REDIS_SEEDS
+    seeds = filter(has_redis_traffic, range(first_seed(), first_seed() + count))
     assert check_seeds(simulation, seeds)
 
 

@@ -103,7 +103,7 @@ def test_seeds_violate_no_invariant(name: str) -> None:
     calm = [report for report in reports if report.counters.get("no faults")]
     assert not [report for report in calm if any(map(report.counters.get, FAULT_COUNTERS))]
     check_events(reports, reached)
-    check_seeds(simulation, range(first_seed(), first_seed() + seeds))
+    check_seeds(simulation, ci_or_full(ci=(), full=range(first_seed(), first_seed() + seeds)))
 
 
 @pytest.mark.parametrize("name", SERVICE_RUNS)

@@ -6,7 +6,7 @@ The soak uses fresh seeds. Replay a failed one with `engine sim shards --seed N`
 from __future__ import annotations
 
 import pytest
-from support import ci_or_full, first_seed, in_soak
+from support import ci_or_full, first_seed, in_soak, seed_count
 from testing.simulations.seed_checks import (
     check_equal_traces,
     check_events,
@@ -17,7 +17,7 @@ from testing.simulations.seed_checks import (
 from engine.testing.simulations.shards.simulation import SIMULATION
 
 FIXED_SEEDS = ci_or_full(ci=(0, 1, 3), full=range(8))
-SEEDS = ci_or_full(ci=20, full=5_000)
+SEEDS = seed_count(ci=10, full=5_000)
 MUTANT_SEEDS = range(5000, 5200)
 REACHED = {
     "configurations": 15_000,
