@@ -85,7 +85,7 @@ def attack(
 
 @pytest.fixture
 def light_load(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Except in a soak, give clients longer pauses, for tests whose faults take long."""
+    """Except in a soak, give clients longer pauses: the faults of shards take long."""
     monkeypatch.setattr(workload, "PAUSE_SECONDS", ci_or_full(4, 1) * workload.PAUSE_SECONDS)
 
 
@@ -259,7 +259,7 @@ def test_mutant_passes_without_its_fault(switch: str, tmp_path: Path) -> None:
     assert report["verdict"] == "ok", report["violations"]
 
 
-@pytest.mark.usefixtures("light_load", "no_deadlines")
+@pytest.mark.usefixtures("no_deadlines")
 def test_unmutated_store_survives_same_faults(tmp_path: Path) -> None:
     """The store without a mutant passes. The tests of sharded stores have their faults."""
     assert UNSAFE.keys() == MUTANTS.keys()
