@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from support import ci_or_full
 from testing.crash.crash_runs import causes, crash, python, python_check
 
 pytestmark = pytest.mark.processes
@@ -54,7 +55,7 @@ for number in range(200):
 """
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(ci_or_full(1, 2)))
 @pytest.mark.parametrize("between", ["pass", "os.write(log, b'.')"])
 def test_sample_has_the_one_save_without_a_sync(between, seed):
     flags = "--max-states", 100, "--seed", seed
