@@ -32,7 +32,15 @@ from engine.testing import TemporaryStore
 from engine.waiting import pause
 from engine_cmd.main import run as run_command
 
-pytestmark = pytest.mark.processes
+pytestmark = [
+    pytest.mark.processes,
+    pytest.mark.forked_programs(
+        "engine_cmd.instruments.bench",
+        "engine_cmd.instruments.bench_kv",
+        "engine.bench.store_benchmark",
+        "engine.bench.store_redis",
+    ),
+]
 SMALL = ["--records", "300", "--no-html", "--timeout", str(WATCHDOG)]
 QUICK = [*SMALL, "--seconds", "0.05", "--rounds", "1", "--mix", "A", "--clients", "8"]
 PASSWORD, QUOTED = "s3cret/p@ss", "s3cret%2Fp%40ss"

@@ -44,7 +44,14 @@ from engine.testing.kill_tests.server_chaos.faults import KINDS, FaultEvent
 from engine.testing.kill_tests.server_chaos.runner import ServerRun, ServerSettings
 from engine_cmd import main as program
 
-pytestmark = pytest.mark.processes
+pytestmark = [
+    pytest.mark.processes,
+    pytest.mark.forked_programs(
+        "engine_cmd.instruments.chaos",
+        "engine_cmd.instruments.chaos_server",
+        "engine.testing.kill_tests.server_chaos.runner",
+    ),
+]
 
 SERVER = sys.executable, "-S", str(Path(__file__).parents[1] / "testing/programs/resp_server.py")
 CHAOS = "chaos", "--server", f"--seed={first_seed()}", "--fault-seconds=0.1", "--patience=10"
@@ -100,9 +107,17 @@ def test_redis_with_everysec_loses_writes_in_a_power_loss() -> None:
 # --- small servers -------------------------------------------------------------------------------
 
 
-def test_correct_server_passes_all_faults_and_leaves_nothing() -> None:
-    report = report_of("ok", ONE_ROUND, "--", *SERVER)
-    assert {fault["kind"] for fault in report["faults"]} == set(KINDS) - {"partition"}
+@pytest.mark.parametrize(
+    ("flags", "kinds"),
+    [
+        (["--only=torn-write"], {"torn-write"}),  # Redis passes the other kinds
+        pytest.param([], set(KINDS) - {"partition"}, marks=in_soak),
+    ],
+    ids=["torn-write", "all-faults"],
+)
+def test_correct_server_passes_and_leaves_nothing(flags: list[str], kinds: set[str]) -> None:
+    report = report_of("ok", ONE_ROUND, *flags, "--", *SERVER)
+    assert {fault["kind"] for fault in report["faults"]} == kinds
     assert (report["dir"], report["error"], os.listdir()) == (None, None, [])
 
 
@@ -164,7 +179,8 @@ def test_lost_write_is_explained_and_saved() -> None:
     assert all(word in (folder / "history.html").read_text() for word in lost.groups())
     checked = engine("verify", folder / "history.jsonl", "--model=register")
     assert (checked.code, lost[1] in checked.out) == (1, True)
-    again = run(shlex.split(ran.out.partition("repeat it: ")[2]))
+    path = os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]])  # for `engine`
+    again = run(shlex.split(ran.out.partition("repeat it: ")[2]), env=os.environ | {"PATH": path})
     assert (again.code, "lost write" in again.out) == (1, True)
 
 
