@@ -63,6 +63,14 @@ class Site(Closeable):
         env["PYTHONFAULTHANDLER"] = "1"  # only its log shows the crash of a replica
         return self.hosts.run(OPERATOR, "bash", "-eu", "-c", commands, cwd=self.folder, env=env)
 
+    def has_connections(self, name: str) -> bool:
+        """Return whether a host whose server runs has an established TCP connection."""
+        pid = int((self.folder / name / "pid").read_text())
+        # A counter is much cheaper to poll than the list of sockets, which `ss` reads.
+        lines = Path(f"/proc/{pid}/net/snmp").read_text().splitlines()
+        names, counts = [line.split() for line in lines if line.startswith("Tcp:")]
+        return int(counts[names.index("CurrEstab")]) > 0
+
     def stop(self, name: str) -> None:
         path = self.folder / name / "pid"
         if path.exists():
@@ -143,7 +151,7 @@ def test_both_ends_close_the_connections_of_a_lost_host(started):
     site, hosts = started[0], started[0].hosts
 
     def connections():
-        return [hosts.run(n, "ss", "-Htn", "state", "established").out for n in (1, 2, 3)]
+        return [site.has_connections(name) for name in ("db1", "db2", "db3")]
 
     eventually(lambda: all(connections()))
     for host in (1, 2):
