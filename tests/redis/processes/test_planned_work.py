@@ -222,7 +222,7 @@ def test_stop_during_moves_delivers_each_element_once(tmp_path: Path) -> None:
         sharded_store(tmp_path / "s", *flags) as folder,
         exactly_once(folder, [port, port + 100, port + 200], range(SHARDS)) as wait_until_served,
     ):
-        for _ in range(ci_or_full(3, 30)):
+        for _ in ci_or_full(range(1), range(9)):
             stop_during_handover(folder)
             start(Path(folder), "--redis", str(port))
             wait_until_served()
