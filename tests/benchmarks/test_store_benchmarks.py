@@ -12,7 +12,9 @@ from support import import_or_skip, in_soak, run
 from engine.bench.machine import IN_MEMORY, filesystem
 
 FOLDER = ROOT / "benchmarks"
-SHORT = ("--rounds", "1", "--seconds", "0.05")
+SHORT = ("--rounds", "1", "--seconds", "0.2")
+SHORTEST = ("--rounds", "1", "--seconds", "0.05")
+"""Flags for a benchmark whose turns wait for their last request, and so are never empty."""
 
 pytestmark = [
     pytest.mark.processes,
@@ -51,7 +53,7 @@ def test_engine_and_redis_are_measured_with_the_generator_of_the_package(results
 def test_one_command_prints_the_targets_of_requests(results_of):
     require_program("redis-server")
     flags = "--parts", "clients,ttl,groups,failover,idle", "--release", sys.executable
-    goals = results_of("requests", *SHORT, *flags)["goals"]
+    goals = results_of("requests", *SHORTEST, *flags)["goals"]
     assert len(goals) == 12
     assert all(goal["value"] is not None for goal in goals)
     assert goals[-1]["met"], "the disk space of an idle store"
