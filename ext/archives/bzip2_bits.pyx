@@ -1,5 +1,8 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-"""Finds and aligns the blocks of bzip2: `engine/kernels/bzip2_bits.pyi` is its manual."""
+"""Find the blocks of a bzip2 stream, which may begin at any bit, and align them to bytes.
+
+`engine/kernels/bzip2_bits.pyi` has the documentation.
+"""
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport int64_t, uint8_t, uint64_t
@@ -12,9 +15,10 @@ cdef enum:
 cdef uint64_t[2] magics = [0x314159265359ULL, 0x177245385090ULL]
 BLOCK_MAGIC, END_MAGIC = magics[0], magics[1]
 
-# Each magic number covers one of the pairs of bytes that are STRIDE_BYTES apart, so the search
-# looks only at those. Bit 2 * n + m of an entry is set if magic number m has that first or second
-# byte in the pair that begins n bits after its own beginning.
+# The search examines only one pair of adjacent bytes in every STRIDE_BYTES bytes: a magic number is
+# long enough to cover one such pair wherever it begins. These tables are indexed by the first and
+# the second byte of a pair. Bit 2 * n + m of an entry is set if magic number m has that byte in the
+# pair that begins at its bit n.
 cdef uint64_t[256] first_bytes
 cdef uint64_t[256] second_bytes
 
@@ -32,7 +36,8 @@ fill_tables()
 
 
 cdef bint has_magic(const uint8_t *data, int64_t position) noexcept nogil:
-    """Return whether a magic number begins at a bit, from which `data` has MAGIC_BITS."""
+    """Return whether a magic number begins at bit `position` of `data`, which must have at least
+    MAGIC_BITS bits from there on."""
     cdef int64_t at, end = position + MAGIC_BITS
     cdef uint64_t word = 0
     for at in range(position // 8, (end + 7) // 8):

@@ -1,4 +1,4 @@
-"""Parses the headers of tar archives: `engine/kernels/tar_headers.pyi` is its manual."""
+"""Parse the headers of tar archives. `engine/kernels/tar_headers.pyi` has the documentation."""
 
 from cpython.bytes cimport PyBytes_AS_STRING
 from cpython.unicode cimport PyUnicode_DecodeUTF8
@@ -23,7 +23,7 @@ cdef str decoded(text start, Py_ssize_t limit):
 
 
 cdef int64_t number(text start, Py_ssize_t size, int base) except -1:
-    """Return the value of digits, around which may be spaces and NULs."""
+    """Parse a number in `base`, ignoring spaces and NULs around it. Raises ValueError."""
     cdef int64_t value = 0
     cdef Py_ssize_t at = 0
     while size and start[size - 1] in b" \0":
@@ -38,7 +38,7 @@ cdef int64_t number(text start, Py_ssize_t size, int base) except -1:
 
 
 cdef int64_t checked_size(text header) except -1:
-    """Return the size in a header, after checking its sum."""
+    """Verify the checksum of a tar header, and return its size field. Raises ValueError."""
     cdef unsigned int total = 8 * ord(" ")
     cdef int64_t size = 0
     cdef int at
@@ -58,7 +58,10 @@ cdef int64_t checked_size(text header) except -1:
 
 
 cdef read_records(text data, Py_ssize_t size, dict records):
-    """Add the pax records that matter. Each is "LENGTH KEY=VALUE" and a newline."""
+    """Parse a pax extended header, and add its names, size and sparse flag to `records`.
+
+    Each pax record is "LENGTH KEY=VALUE" and a newline. Records with other keys are ignored.
+    """
     cdef text space
     cdef int64_t length
     while size and data[0]:

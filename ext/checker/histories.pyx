@@ -1,6 +1,9 @@
-"""Loops over the operations of a history: validation, grouping by key, and the steps of the models.
+"""Fast loops over the operations of a history: validate them, group them by key, and convert them
+to steps.
 
-An operation is a tuple with the fields of `engine.verify.history.Operation`, in that order.
+An operation is a tuple with the fields of `engine.verify.history.Operation`, in that order. A
+*step* is an operation reduced to three numbers, which the search in `linearizability.h` applies to
+the state of a model.
 """
 
 cimport cython
@@ -27,7 +30,7 @@ cdef enum:
     CLIENT, KIND, KEY, ARGUMENT, CALLED, RETURNED, RESULT, FIELDS
 
 cdef enum:
-    VALUES_MAX = 8  # of a tuple whose types are remembered
+    VALUES_MAX = 8  # items of the longest tuple that `types_of` encodes
     PREFETCH_DISTANCE = 8
     CACHE_LINE = 64
 
@@ -49,7 +52,10 @@ cdef inline object field(object operation, int index):
 
 
 cdef int64_t types_of(object value, bint may_be_tuple) noexcept:
-    """Return a number below 2^31 for the types in a value, or -1 if there is none."""
+    """Encode the type of a value, or the types of a tuple's items, as a number below 2^31.
+
+    Empty and other strings count as different types. Returns -1 for a type without a code.
+    """
     cdef int64_t types = 1, one
     cdef Py_ssize_t i
     if value is None or type(value) is bool or type(value) is int:
@@ -67,7 +73,8 @@ cdef int64_t types_of(object value, bint may_be_tuple) noexcept:
 
 
 cdef class TypeCache:
-    """Cache for a validation that depends only on the kind of an operation and on types."""
+    """Cache for a function that validates operations. Its verdict must depend only on an
+    operation's kind, on the types of its argument and result, and on whether it has returned."""
 
     cdef object validate
     cdef set valid
@@ -109,7 +116,7 @@ def group_by_key(operations):
 
 
 def times(tuple operations not None):
-    """Return the times of the calls and those of the returns."""
+    """Return two lists: the time at which each operation was called, and at which it returned."""
     cdef list called = [], returned = []
     cdef Py_ssize_t i
     for i in range(len(operations)):
@@ -166,7 +173,7 @@ cdef inline uint64_t number_of(dict numbers, object value) except? 0:
 
 
 cdef Step compare_and_set(object operation, uint64_t expected, uint64_t new) except *:
-    """Return the step of an operation whose result is whether the state was the expected one."""
+    """Return the step of a compare-and-set, whose result is true if it found `expected`."""
     if field(operation, RETURNED) is None:
         return Step(LINEAR_COMPARE_AND_SET_UNKNOWN, expected, new)
     if field(operation, RESULT):
@@ -187,7 +194,7 @@ cdef Step register_step(dict numbers, object operation) except *:
 
 
 def register_steps(tuple operations not None):
-    """Return the steps of a register."""
+    """Convert the operations on a register to an array of `Step`s, as bytes."""
     return pack_steps(operations, register_step, {None: 0})
 
 
@@ -202,7 +209,11 @@ cdef inline bytes encode(object text):
 
 
 def append_steps(tuple operations not None, tree):
-    """Return the steps of a text, and the appended texts; add the read texts to the tree."""
+    """Convert the operations on a string (append, put, get) to an array of `Step`s, as bytes.
+
+    Also returns the distinct appended strings, in the order in which the steps number them. Each
+    string that a get has returned is added to the prefix tree `tree`.
+    """
     cdef bytes packed = PyBytes_FromStringAndSize(NULL, len(operations) * sizeof(Step))
     cdef Step *steps = <Step *>PyBytes_AS_STRING(packed)
     cdef dict texts = {}
@@ -252,7 +263,7 @@ cdef Step versioned_step(dict numbers, object operation) except *:
 
 
 def versioned_steps(tuple operations not None):
-    """Return the steps of a value with a version."""
+    """Convert the operations on a versioned value to an array of `Step`s, as bytes."""
     return pack_steps(operations, versioned_step, {})
 
 
@@ -266,5 +277,5 @@ cdef Step lock_step(dict numbers, object operation) except *:
 
 
 def lock_steps(tuple operations not None):
-    """Return the steps of a lock."""
+    """Convert the operations on a lock to an array of `Step`s, as bytes."""
     return pack_steps(operations, lock_step, {None: 0})

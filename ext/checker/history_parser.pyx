@@ -1,4 +1,4 @@
-"""Parser of the valid lines of a history file; `engine.verify.history` has their grammar."""
+"""Parser for the valid lines of a history file. `engine.verify.history` documents the format."""
 
 from json.decoder import scanstring
 

@@ -4,7 +4,8 @@ Optimizing takes three quarters of the compiler's time, and most generated code 
 it creates a module, raises an error or releases references after one. `functions.toml` names the
 cold functions of each module. Everything else is optimized, as are all functions in C headers.
 
-No edit changes what the code does. If a later Cython writes other C, the build only gets slower.
+The marks never change what the code does. If a later version of Cython writes C that the patterns
+here do not match, the build only gets slower.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ import tomllib
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-# Not the attribute `cold`: the loops that such a function calls would be optimized for size.
+# The attribute `cold` is not used: with it, the compiler would optimize for size even the hot loops
+# that a cold function calls.
 PRELUDE = """\
 #ifdef __clang__
 #define UNOPTIMIZED __attribute__((optnone))
@@ -44,7 +46,7 @@ HOT_SUPPORT = re.compile(
 CALL_HELPER = re.compile(r"__pyx_(pw|tp|[gs]etprop)_|__Pyx_Call(NewInit|Tp)")
 ERROR_CLEANUP = re.compile(r"_error:;\n(?: *__Pyx_XDECREF\(__pyx_t_.*\n)+")
 SELF_IS_NONE = "unlikely(((PyObject *)__pyx_v_self) == Py_None)"
-"""The directive `nonecheck` puts this before each use of an attribute."""
+"""The test that Cython's directive `nonecheck` puts before each use of an attribute of `self`."""
 
 
 def cold_patterns(module: str) -> list[str]:
@@ -60,7 +62,8 @@ def matches(symbol: str, module: str, pattern: str) -> bool:
     if pattern == CALLS:
         return bool(CALL_HELPER.match(symbol))
     prefix = "_".join([f"{len(name)}{name}" for name in module.split(".")])
-    # As in __pyx_pf_6engine_7kernels_5words_9WordTable_4count, whose 4 only makes it unique.
+    # Example: __pyx_pf_6engine_7kernels_5words_9WordTable_4count is `WordTable.count`. Cython adds
+    # the 4 only to make the symbol unique.
     found = re.fullmatch(rf"__pyx_(?:pw|pf|f)_{prefix}_\d*(?:(_?[A-Z][^_]*)_\d*)?(\w+)", symbol)
     return bool(found) and fnmatchcase(".".join(filter(None, found.groups())), pattern)
 
@@ -81,7 +84,8 @@ def mark_cold_code(module: str, code: str) -> str:
 
 
 def write_marked(module: str, source: str) -> str:
-    """Write the marked code beside a C file if it has changed, and return its path."""
+    """Write a copy of the C file `source` with its cold code marked, and return the copy's path. A
+    copy that is up to date is not written again."""
     marked = Path(source).with_suffix(".marked.c")
     code = mark_cold_code(module, Path(source).read_text("utf-8"))
     if not marked.exists() or marked.read_text("utf-8") != code:

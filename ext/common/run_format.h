@@ -1,4 +1,4 @@
-/* Block headers of run files; the grammar stands in engine/storage/sorted_runs.py. */
+/* Block headers of run files. engine/storage/sorted_runs.py documents the format. */
 #ifndef ENGINE_RUN_FORMAT_H
 #define ENGINE_RUN_FORMAT_H
 #include <stdint.h>
@@ -8,10 +8,10 @@
 #define RUNS_KIND_COUNTS 1
 #define RUNS_KIND_GROUPS 2
 #define RUNS_BLOCK_BYTES 65536
-/* Bytes behind the word in a key, if documents are counted. */
+/* Marker bytes in the keys of a word count that also counts documents. They follow the word. */
 #define RUNS_FURTHER_OCCURRENCES 1
 #define RUNS_PARTIAL_DOCUMENT 2
-#define RUNS_PACKED_WORDS 3 /* in place of the word */
+#define RUNS_PACKED_WORDS 3 /* replaces the word; a list of words with their counts follows */
 
 typedef struct {
     uint32_t magic;

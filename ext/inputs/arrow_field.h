@@ -11,7 +11,8 @@ typedef struct {
     uint64_t begin, end;   /* the slice's bytes in `data`, set by arrow_locate */
 } arrow_slice;
 
-/* Return where a row of the array begins; a negative offset becomes too large. */
+/* Return the offset in `data` at which a row begins. A negative offset is returned as a huge one,
+ * which fails the callers' checks of bounds. */
 static inline uint64_t arrow_offset(const arrow_slice *slice, size_t row) {
     int32_t narrow;
     uint64_t wide;
@@ -19,7 +20,7 @@ static inline uint64_t arrow_offset(const arrow_slice *slice, size_t row) {
     return memcpy(&narrow, slice->offsets + 4 * row, 4), (uint64_t)narrow;
 }
 
-/* Find the bytes of the slice; return whether it lies within the buffers. */
+/* Set `begin` and `end` of a slice, and return whether the slice lies within its buffers. */
 static int arrow_locate(arrow_slice *slice) {
     size_t rows = slice->offset + slice->length;
     slice->begin = slice->end = 0;
@@ -35,7 +36,8 @@ static inline size_t arrow_field_capacity(const arrow_slice *slice) {
     return (size_t)(slice->end - slice->begin) + 2 * slice->length;
 }
 
-/* Append the values of a located slice; refuse it if its offsets do not ascend. */
+/* Append the values of a slice to `field`. `arrow_locate` must have accepted the slice. Returns
+ * FIELD_REFUSED if its offsets do not ascend. */
 static field_status arrow_field(const arrow_slice *slice, field_text *field) {
     uint64_t begin = slice->begin;
     for (size_t row = slice->offset; row < slice->offset + slice->length; row++) {

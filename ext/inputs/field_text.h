@@ -1,4 +1,5 @@
-/* The text of one field of many records, and the vectors with which the parsers search it. */
+/* The output of the parsers that extract one field from many records, and the SIMD helpers that
+ * these parsers share. */
 #ifndef ENGINE_FIELD_TEXT_H
 #define ENGINE_FIELD_TEXT_H
 #include <stddef.h>
@@ -16,19 +17,22 @@
 
 typedef enum { FIELD_DONE, FIELD_REFUSED, FIELD_NO_MEMORY } field_status;
 
-/* The caller sets the separator and `text`, zeroes the rest, and frees `ends`. Each format has a
- * function for the capacity of `text`; parsers use all of it as scratch space. */
+/* The values of one field of many records, each followed by the separator.
+ *
+ * The caller sets the separator and `text`, zeroes the other members, and finally frees `ends`.
+ * Each input format has a function, such as `json_field_capacity`, that gives the size to allocate
+ * for `text`. A parser may use all of these bytes as scratch space. */
 typedef struct {
     uint8_t separator[2];
     size_t separator_size;
     uint8_t *text;
     size_t size;
-    uint64_t *ends; /* of all records; one without the field has no bytes */
+    uint64_t *ends; /* where each record ends in `text`; one that lacks the field takes no bytes */
     size_t count, ends_capacity;
     size_t missing, empty;
 } field_text;
 
-/* The functions that add a record return 0 if there is no memory. */
+/* Note that the current record ends at `size`. Returns 0 if there is no memory. */
 static inline int field_end_record(field_text *field) {
     if (rarely(field->count == field->ends_capacity)) {
         size_t capacity = field->count ? 2 * field->count : 1024;
@@ -41,7 +45,8 @@ static inline int field_end_record(field_text *field) {
     return 1;
 }
 
-/* Append the value that was written at text + size. */
+/* Add a record whose value the caller has written at text + size. Returns 0 if there is no
+ * memory. */
 static inline int field_append(field_text *field, size_t value_size) {
     memcpy(field->text + field->size + value_size, field->separator, sizeof field->separator);
     field->size += value_size + field->separator_size;
@@ -49,12 +54,13 @@ static inline int field_append(field_text *field, size_t value_size) {
     return field_end_record(field);
 }
 
+/* Add a record that lacks the field. Returns 0 if there is no memory. */
 static inline int field_append_missing(field_text *field) {
     field->missing++;
     return field_end_record(field);
 }
 
-/* Return the two bytes between several values of a record. */
+/* Return the two bytes that join the values of a record in which the field has several. */
 static inline const char *field_joiner(int as_label) { return as_label ? ", " : "\n\n"; }
 
 static inline const uint8_t *field_skip_boms(const uint8_t *at, const uint8_t *end) {

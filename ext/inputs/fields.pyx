@@ -1,4 +1,8 @@
-"""Fields of JSON lines, of CSV rows and of Arrow string arrays: as one text, or as objects."""
+"""Extract fields from JSON lines, CSV rows and Arrow string arrays, as one text or as objects.
+
+A *field result* has one field of many records. It is the tuple (text, end of each record in the
+text, number of missing values, number of empty values); see `engine/kernels/fields.pyi`.
+"""
 
 cimport cython
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
@@ -84,7 +88,7 @@ cdef extern from "arrow_field.h" nogil:
     field_status c_arrow_field "arrow_field"(const arrow_slice *rows, field_text *field)
 
 
-# glibc maps new pages for every allocation of twice this size.
+# glibc never reuses a block of twice this size or more: it maps new pages for each.
 cdef enum:
     REUSED_BYTES_MAX = 16 << 20
 
@@ -109,7 +113,8 @@ cdef class _Input:
 
 
 cdef size_t _size_class(size_t size) noexcept:
-    """Round a size up, so that blocks of similar sizes reuse the pages of earlier results."""
+    """Round a size up to a power of two, but not beyond REUSED_BYTES_MAX, so that malloc can reuse
+    the memory of an earlier output of similar size."""
     cdef size_t rounded = 1
     while rounded < size and rounded < REUSED_BYTES_MAX:
         rounded *= 2
@@ -142,8 +147,8 @@ cdef class _Output:
         cdef bytes text = self.text
         cdef size_t size = self.field.size
         if size > <size_t>len(text) // 8:
-            # No realloc: glibc reuses a large block only up to the size that was freed, so each
-            # call would map new pages.
+            # Shorten the bytes without realloc. glibc reuses a large block only for requests up to
+            # the size at which it was freed, so after a realloc each call would map new pages.
             Py_SET_SIZE(<PyVarObject *>text, size)
             self.field.text[size] = 0
         else:
@@ -154,7 +159,8 @@ cdef class _Output:
 
 @cython.final
 cdef class _Values:
-    """Reads the values of a result in order. `owners` has the record of each, or is None."""
+    """Cursor over the values of a field result. `owners` has the number of each value's record, as
+    uint64. If it is None, value n belongs to record n."""
 
     cdef _Input text, ends, owners
     cdef size_t count, number, start, separator_size
@@ -167,14 +173,14 @@ cdef class _Values:
             raise ValueError("a value has no record")
 
     cdef bint is_at(self, size_t record) noexcept:
-        """Return whether the next value belongs to a record."""
+        """Return whether there is a next value, and it belongs to the record with this number."""
         cdef uint64_t owner = self.number
         if self.number < self.count and self.owners is not None:
             memcpy(&owner, self.owners.at + 8 * self.number, 8)
         return self.number < self.count and owner == record
 
     cdef Py_ssize_t take(self, const uint8_t **value) except -2:
-        """Return the size of the next value, or -1 if it is missing."""
+        """Point `value` at the next value and advance. Returns its size, or -1 if it is missing."""
         cdef uint64_t end, start = self.start
         memcpy(&end, self.ends.at + 8 * self.number, 8)
         if end != start and not start + self.separator_size <= end <= self.text.size:
@@ -184,7 +190,7 @@ cdef class _Values:
 
 
 def join_fields(parts, size_t records, bytes separator not None, bint as_label=False):
-    """Return one result in which each record has all its values."""
+    """Merge several field results into one, in which all values of each record are joined."""
     cdef list readers = [_Values(result, owners, len(separator)) for result, owners in parts]
     cdef _Values values
     cdef size_t record, size, capacity = 0
@@ -211,7 +217,7 @@ def join_fields(parts, size_t records, bytes separator not None, bint as_label=F
 
 
 def field_strings(result, bytes separator not None):
-    """Return the value of each record of a result, or None."""
+    """Return a field result as a list with a str for each record, or None for a missing value."""
     cdef _Values values = _Values(result, None, len(separator))
     cdef const uint8_t *value
     cdef Py_ssize_t size
@@ -223,12 +229,14 @@ def field_strings(result, bytes separator not None):
 
 
 cdef bint _has_replacement(bytes name) except -1:
-    """Return whether other bytes could be decoded to the same text as `name`."""
+    """Return whether `name` decodes to a text with U+FFFD. Malformed input could decode to the same
+    text, so comparing bytes would miss a match."""
     return "\ufffd" in name.decode("utf-8", "replace")
 
 
 def json_field(data, tuple path not None, separator, bint as_label=False):
-    """Return the strings at `path` of JSON lines, or None if `json` must parse the block."""
+    """Extract the strings at `path` from JSON lines, as a field result. Returns None if the caller
+    must parse the block with Python's `json` instead."""
     cdef _Input block = _Input(data)
     cdef _Output output = _Output(json_field_capacity(block.size, as_label), separator)
     cdef list names = [name.encode("utf-8", "surrogatepass") for name in path]
@@ -252,7 +260,8 @@ def json_field(data, tuple path not None, separator, bint as_label=False):
 
 
 def json_lines(data, int in_array, bint is_last):
-    """Return the complete records of JSON as lines, the bytes consumed, and the new `in_array`."""
+    """Rewrite the complete JSON records at the start of `data` as one line each. Returns the lines,
+    the number of bytes consumed, and whether these end inside a top-level array."""
     cdef _Input block = _Input(data)
     cdef _Output output = _Output(json_lines_capacity(block.size), b"\n")
     cdef size_t consumed
@@ -263,7 +272,11 @@ def json_lines(data, int in_array, bint is_last):
 
 
 def json_cut(bytes data not None):
-    """Return how to cut an incomplete container in two at its last comma, or None."""
+    """Find how to cut an incomplete JSON array or object in two at its last comma.
+
+    Returns the offset of the comma, the brackets that close the first part, and the brackets and
+    keys that open the second part. Returns None if no such cut is possible.
+    """
     cdef const uint8_t *begin = data
     cdef json_nesting nesting
     cdef size_t level, comma
@@ -279,14 +292,15 @@ def json_cut(bytes data not None):
     for level in range(nesting.depth):
         closers = (b"]" if nesting.opener[level][0] == c"[" else b"}") + closers
         openers.append(nesting.opener[level][:1])
-        if level + 1 < nesting.depth:  # the key of the next one
+        if level + 1 < nesting.depth:  # add the key of the next inner container
             openers.append(data[nesting.member[level] - begin : nesting.opener[level + 1] - begin])
     return comma, closers, b"".join(openers)
 
 
 def csv_field(data, Py_ssize_t column, Py_ssize_t width, bytes delimiter not None, separator,
               bytes header_field not None, bint refuses_merged=False):
-    """Return a column of CSV rows, or None if `csv` must parse the block."""
+    """Extract a column from CSV rows, as a field result. Returns None if the caller must parse the
+    block with Python's `csv` instead."""
     cdef _Input block = _Input(data)
     cdef _Output output = _Output(csv_field_capacity(block.size), separator)
     cdef csv_layout layout
@@ -315,7 +329,7 @@ def csv_rows(data, tuple names not None, bytes delimiter not None):
     cdef uint8_t mark = delimiter[0]
     cdef size_t size, row_size, column, width = len(names)
     cdef int has_newline = 1
-    cdef dict row, empty = dict.fromkeys(names)  # a copy needs no growing
+    cdef dict row, empty = dict.fromkeys(names)  # a copy of `empty` already has room for all keys
     cdef list rows = []
     while at < end:
         row, row_size, column = empty.copy(), 0, 0
@@ -342,7 +356,8 @@ def arrow_strings(offsets, bint wide, data, Py_ssize_t offset, Py_ssize_t length
     cdef size_t start, end, slot
     cdef Py_ssize_t row
     cdef Py_ssize_t slots = RECENT_TEXTS if length > 4096 else 256
-    cdef list texts = [], recent = [""] * slots  # keys repeat, and a known str costs less
+    # values often repeat, and reusing a str is cheaper than decoding it
+    cdef list texts = [], recent = [""] * slots
     cdef str text
     cdef const char *known
     cdef Py_ssize_t size
@@ -367,7 +382,7 @@ def arrow_strings(offsets, bint wide, data, Py_ssize_t offset, Py_ssize_t length
 
 def arrow_field(offsets, bint wide, data, validity, Py_ssize_t offset, Py_ssize_t length,
                 separator):
-    """Return the values of a slice of an Arrow string array."""
+    """Return the values of a slice of an Arrow string array, as a field result."""
     cdef _Input starts = _Input(offsets), values = _Input(b"" if data is None else data)
     cdef _Input bitmap = _Input(b"" if validity is None else validity)
     cdef arrow_slice rows

@@ -12,16 +12,18 @@ cpdef enum:
 cdef enum:
     RULES_MAX = 64
     HINTS_MAX = 32
-    GROWTH_MAX = 5  # a tag has three bytes or more; a mark adds three, a hint or comment seven
+    # The output is at most this many times as long as the input. A tag has at least three bytes. A
+    # marker character adds three, and the attribute `hinted` or an empty comment adds seven.
+    GROWTH_MAX = 5
 
 LINE_END = b"\xef\xb7\x90"
 HINTED = "hinted"
 
 
 cdef struct Hint:
-    uint64_t key  # of the name of an attribute
+    uint64_t key  # hash of the attribute's name, from `scan_name`
     const uint8_t *text
-    uint64_t letters  # of the text
+    uint64_t letters  # `letters_of` the text, to rule out most values quickly
 
 
 cdef struct State:
@@ -30,8 +32,9 @@ cdef struct State:
     bint begins_link  # no text has followed the start tag of a link yet
     bint keeps_inline
     bint has_hints
-    uint64_t kept  # a bit for each rule
-    size_t depths[RULES_MAX]  # open inline elements of a rule, counted from one with a hint
+    uint64_t kept  # a bit for each rule whose tag may remain in the output
+    # For each inline rule: how many elements are open, counted from one that matches a hint.
+    size_t depths[RULES_MAX]
 
 
 cdef struct Tag:
@@ -40,7 +43,9 @@ cdef struct Tag:
     const uint8_t *end
     bint is_end
     bint is_hinted
-    bint follows_markup  # a "<" or "&", which must not begin markup with the text after the tag
+    # The tag follows a "<" or "&". If the tag is removed, that byte must not form markup with the
+    # text after the tag.
+    bint follows_markup
 
 
 cdef inline bint is_letter(uint8_t byte) noexcept nogil:
@@ -54,7 +59,8 @@ cdef inline bint is_space(uint8_t byte) noexcept nogil:
 cdef inline const uint8_t *scan_name(
     const uint8_t *at, const uint8_t *end, uint64_t *key
 ) noexcept nogil:
-    """Return the end of a name, and set `key` to a hash of its lower case."""
+    """Return the end of the tag or attribute name at `at`. Set `key` to a hash of the name that
+    ignores case."""
     key[0] = 0
     while at < end and (is_letter(at[0]) or c'0' <= at[0] <= c'9' or at[0] in b"-:"):
         key[0] = key[0] * 131 + (at[0] | 32)
@@ -63,7 +69,8 @@ cdef inline const uint8_t *scan_name(
 
 
 cdef inline const uint8_t *scan_rest(const uint8_t *at, const uint8_t *end) noexcept nogil:
-    """Return the position after a tag whose name ends at `at`, or NULL if it is unusual."""
+    """Return the position after the tag whose name ends at `at`. Returns NULL if the tag is
+    malformed or not closed, or contains "<" or a quote that does not follow "="."""
     cdef const uint8_t *quote
     cdef const uint8_t *next_tag
     if at == end or at[0] not in b"> /\t\n\r\f":
@@ -86,7 +93,8 @@ cdef inline const uint8_t *scan_rest(const uint8_t *at, const uint8_t *end) noex
 
 
 cdef inline uint64_t letters_of(const uint8_t *at, const uint8_t *end) noexcept nogil:
-    """Return a bit for each letter of a text, in any case. Other bytes share these bits."""
+    """Return the set of letters in a text as a bit mask, ignoring case. A byte that is not a letter
+    also sets one of the 32 bits."""
     cdef uint64_t letters = 0
     while at < end:
         letters |= <uint64_t>1 << (at[0] & 31)
@@ -97,7 +105,8 @@ cdef inline uint64_t letters_of(const uint8_t *at, const uint8_t *end) noexcept 
 cdef inline bint contains(
     const uint8_t *at, const uint8_t *end, const uint8_t *text
 ) noexcept nogil:
-    """Return whether a value has a text, without regard to case and white space."""
+    """Return whether the bytes from `at` to `end` contain `text`, ignoring their case and white
+    space. `text` is in lower case and ends with a NUL."""
     cdef const uint8_t *found
     cdef const uint8_t *wanted
     while at < end:
@@ -179,7 +188,7 @@ cdef inline uint8_t *put_inline(
 cdef inline uint8_t *put_ruled(
     uint8_t *out, const Tag *tag, int rule, int action, State *state
 ) noexcept nogil:
-    """Write the replacement of a tag that has a rule."""
+    """Apply the `action` of a rule to a tag: write the result at `out`, and return its end."""
     if action == LINE:
         return put(out, b"\xef\xb7\x90", 3)
     if action == BLOCK:
@@ -208,7 +217,7 @@ cdef class TagRewriter:
     cdef int count
     cdef uint64_t keys[RULES_MAX]
     cdef int actions[RULES_MAX]
-    cdef list hint_texts  # which `hints` points into
+    cdef list hint_texts  # keeps alive the bytes that `hints` points to
     cdef int hint_count
     cdef Hint hints[HINTS_MAX]
 
@@ -252,7 +261,7 @@ cdef class TagRewriter:
         return result, [*names, HINTED] if state.has_hints else names
 
     cdef bint has_hint(self, const uint8_t *at, const uint8_t *end) noexcept nogil:
-        """Return whether one of the attributes of a tag has a hint."""
+        """Return whether one of the attributes between `at` and `end` matches one of the hints."""
         cdef const uint8_t *value
         cdef const Hint *hint
         cdef uint64_t key, letters

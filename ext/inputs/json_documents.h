@@ -1,21 +1,24 @@
 /* Finds the records of JSON arrays and of indented documents, and writes each as one line.
  *
- * Only strings and brackets are followed here. The parser of the lines checks the records. */
+ * This code only tracks strings and brackets. The records are validated later, as lines. */
 #ifndef ENGINE_JSON_DOCUMENTS_H
 #define ENGINE_JSON_DOCUMENTS_H
 #include "json_field.h"
 
-/* The containers that are open where the data ends within a value. */
+/* The arrays and objects that are still open at the point where the data ends. */
 typedef struct {
     size_t depth;
     const uint8_t *last_comma;
-    const uint8_t *opener[JSON_DEPTH_MAX], *member[JSON_DEPTH_MAX]; /* where each of them begins */
+    /* For each open container: its opening bracket, and the start of its current member. */
+    const uint8_t *opener[JSON_DEPTH_MAX], *member[JSON_DEPTH_MAX];
 } json_nesting;
 
-/* Each record has at least one byte, and gets a newline. */
+/* Return the largest output of `json_lines` for `size` bytes: a record may be a single byte, and
+ * gets a newline. */
 static inline size_t json_lines_capacity(size_t size) { return 2 * size; }
 
-/* Return the position after the string whose opening quote is before `at`, or NULL. */
+/* Return the position after the string whose opening quote is just before `at`, or NULL if the data
+ * ends inside it. */
 static inline const uint8_t *json_skip_string(const uint8_t *at, const uint8_t *end) {
     while (at < end) {
         if (usually(end - at >= 2 * FIELD_VECTOR)) {
@@ -29,7 +32,8 @@ static inline const uint8_t *json_skip_string(const uint8_t *at, const uint8_t *
     return NULL;
 }
 
-/* Return the position after the array or object at `at`, or NULL if the data ends before. */
+/* Return the position after the array or object at `at`. If the data ends inside it, return NULL;
+ * `open` then describes the containers that are still open. */
 static const uint8_t *json_skip_container(const uint8_t *at, const uint8_t *end,
                                           json_nesting *open) {
     open->depth = 0, open->last_comma = NULL;
@@ -55,7 +59,8 @@ static inline int json_is_between_records(uint8_t byte) {
     return byte == ' ' || byte == '\n' || byte == '\r' || byte == '\t' || byte == ',';
 }
 
-/* Return the position after the value at `at`, or NULL if more data may belong to it. */
+/* Return the position after the value at `at`, or NULL if the value may continue beyond `end`.
+ * `is_last` means that no data follows `end`. */
 static inline const uint8_t *json_skip_value(const uint8_t *at, const uint8_t *end, int is_last) {
     json_nesting open;
     if (*at == '"') return json_skip_string(at + 1, end);
@@ -66,7 +71,8 @@ static inline const uint8_t *json_skip_value(const uint8_t *at, const uint8_t *e
     return is_last ? at : NULL;
 }
 
-/* Write the complete records at the beginning of `data` to `lines`; return the bytes consumed. */
+/* Write each complete record at the beginning of `data` to `lines` as one line, and return the
+ * number of bytes consumed. `*in_array` tracks whether the position is inside a top-level array. */
 static size_t json_lines(const uint8_t *data, size_t size, int is_last, int *in_array,
                          uint8_t *restrict lines, size_t *lines_size) {
     const uint8_t *at = data, *end = data + size, *next;

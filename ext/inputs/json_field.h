@@ -1,8 +1,8 @@
-/* One field of JSON lines. Accepts only lines that Python's `json.loads` accepts.
+/* Extracts one field from JSON lines. Accepts only lines that Python's `json.loads` accepts.
  *
- * Functions that parse return the position after what they have parsed, or NULL if it is wrong.
- * Every string is decoded to the end of the text, and kept there only if it is the field. Decoding
- * never makes a string longer, so the output stays behind the input. */
+ * Each parsing function returns the position after what it has parsed, or NULL for invalid input.
+ * Every string is decoded to the end of the output, and stays there only if it is the wanted field.
+ * Decoding never makes a string longer, so the output never grows faster than the input is read. */
 #ifndef ENGINE_JSON_FIELD_H
 #define ENGINE_JSON_FIELD_H
 #include "field_text.h"
@@ -12,9 +12,10 @@
 #define JSON_NONE SIZE_MAX
 
 typedef struct {
-    const uint8_t *bytes; /* well-formed and without U+FFFD, which could equal a malformed key */
+    const uint8_t *bytes; /* valid UTF-8 without U+FFFD, to which a malformed key could decode */
     size_t size;
-    size_t index; /* the item that the key selects in an array; JSON_NONE: it applies to each */
+    /* the array item that the key selects; JSON_NONE: look for the key in every item */
+    size_t index;
 } json_key;
 
 typedef struct {
@@ -23,12 +24,13 @@ typedef struct {
     int as_label; /* numbers and booleans count as text */
 } json_path;
 
-/* The quotes of a string leave room for the two bytes after it; a number has no quotes. */
+/* Return the size of the output buffer for `size` bytes of input. Two bytes follow each value. The
+ * quotes of a string make up for them, but a number, which `as_label` accepts, has none. */
 static inline size_t json_field_capacity(size_t size, int as_label) {
     return as_label ? 2 * size + 2 : size;
 }
 
-/* Return the next byte; the end of the block is the end of a line. */
+/* Return the byte at `at`, or a newline at the end of the block. */
 static inline uint8_t json_peek(const uint8_t *at, const uint8_t *end) {
     return usually(at < end) ? *at : '\n';
 }
@@ -44,7 +46,8 @@ static const uint8_t json_escapes[256] = {
     ['"'] = '"',  ['\\'] = '\\', ['/'] = '/',  ['b'] = '\b',
     ['f'] = '\f', ['n'] = '\n',  ['r'] = '\r', ['t'] = '\t'};
 
-/* For each of four places, the complement of each digit's value; other bytes are 0. */
+/* Tables for the four positions of a \uXXXX. The entry of a hexadecimal digit is the complement of
+ * its value at that position, and that of any other byte is 0. */
 #define JSON_HEX(unit) {                                                                    \
     ['0'] = ~(0 * unit),  ['1'] = ~(1 * unit),  ['2'] = ~(2 * unit),  ['3'] = ~(3 * unit),  \
     ['4'] = ~(4 * unit),  ['5'] = ~(5 * unit),  ['6'] = ~(6 * unit),  ['7'] = ~(7 * unit),  \
@@ -55,7 +58,8 @@ static const uint8_t json_escapes[256] = {
 static const uint32_t json_hex_digits[4][256] = {
     JSON_HEX(0x1000u), JSON_HEX(0x100u), JSON_HEX(0x10u), JSON_HEX(0x1u)};
 
-/* Return the value of four hexadecimal digits, or more than 0xFFFF if they are none. */
+/* Return the value of four hexadecimal digits, or more than 0xFFFF if a byte is not such a
+ * digit. */
 static inline uint32_t json_hex(const uint8_t *at) {
     return ~(json_hex_digits[0][at[0]] & json_hex_digits[1][at[1]] & json_hex_digits[2][at[2]] &
              json_hex_digits[3][at[3]]);
@@ -109,8 +113,9 @@ static inline uint64_t json_special_bytes(const uint8_t *at, int size) {
     return mask;
 }
 
-/* Decode the \uXXXX at `at`, and those that follow it closely, as in a text that is not Latin. One
- * mask locates the escapes of several words, so that no branch depends on the length of a word. */
+/* Decode the \uXXXX at `at`, and further ones that follow closely, as they do in a non-Latin
+ * script. One mask locates the escapes of several words, so that no branch depends on the length of
+ * a word. */
 static inline const uint8_t *json_unicode_escapes(const uint8_t *at, const uint8_t *end,
                                                   uint8_t **out) {
     at = json_unicode_escape(at, end, out);
@@ -131,7 +136,8 @@ static inline const uint8_t *json_unicode_escapes(const uint8_t *at, const uint8
     return at;
 }
 
-/* Decode the string whose opening quote is before `at`. */
+/* Decode the string whose opening quote is just before `at` into `text`, and set `*size`. Returns
+ * the position after the closing quote, or NULL if the string is invalid. */
 static inline const uint8_t *json_string(const uint8_t *at, const uint8_t *end, uint8_t *text,
                                          size_t *size) {
     uint8_t *out = text;
@@ -199,17 +205,19 @@ static inline const uint8_t *json_scalar(const uint8_t *at, const uint8_t *end) 
 
 typedef struct {
     uint8_t closer;
-    size_t step;    /* the number of keys of the path that lead to it, or JSON_NONE */
-    size_t items;   /* of an array, so far */
-    uint8_t *texts; /* where those within it begin */
+    size_t step;    /* how many keys of the path lead to this container, or JSON_NONE */
+    size_t items;   /* in an array: the number of items so far */
+    uint8_t *texts; /* where the output for the values inside this container begins */
 } json_container;
 
-/* Parse a value and the spaces after it. Append its texts to `*output`, each with a joiner. */
+/* Parse one JSON value and the spaces after it. Append each text that it has at `path` to
+ * `*output`, followed by the two bytes of `field_joiner`. Returns the position after the spaces, or
+ * NULL. */
 static inline const uint8_t *json_record(const uint8_t *at, const uint8_t *end, json_path path,
                                          uint8_t **output) {
-    json_container stack[JSON_DEPTH_MAX + 1], *open = stack; /* the first is not used */
+    json_container stack[JSON_DEPTH_MAX + 1], *open = stack; /* stack[0] is not used */
     uint8_t *out = *output;
-    size_t step = 0, size; /* `step` is that of the next value */
+    size_t step = 0, size; /* `step`: how many keys of the path lead to the next value */
     for (;;) {
         uint8_t first = json_peek(at, end);
         int opened = 0;
@@ -263,7 +271,8 @@ static inline const uint8_t *json_record(const uint8_t *at, const uint8_t *end, 
     }
 }
 
-/* Append the field of each line. */
+/* Append the value at `path` of each JSON line to `field`. Returns FIELD_REFUSED if a line is
+ * invalid, or exceeds a limit of this parser. */
 static field_status json_field(const uint8_t *data, size_t size, json_path path,
                                field_text *field) {
     const uint8_t *end = data + size;

@@ -62,7 +62,7 @@ def count_lines(data, *, isa=None):
 
 
 def sample_signs(bytes text not None):
-    """Return the kinds of unusual bytes at the beginning of a text and in samples of it."""
+    """Sample a text for signs that it is not ordinary prose, and return them as `…_SIGN` flags."""
     return text_signs(text, len(text))
 
 
@@ -79,7 +79,8 @@ def is_utf8(data, *, isa=None):
 
 
 cdef list minimal_literals(literals, bint ignore_case):
-    """Return the literals as `line_filter_build` needs them; they select the same lines."""
+    """Return the literals sorted, as `line_filter_build` needs them, and without those that are
+    redundant or cannot occur in a line. The result selects the same lines."""
     cdef list kept = []
     cdef bytes literal
     for literal in sorted(map(bytes.lower if ignore_case else bytes.__bytes__, literals)):

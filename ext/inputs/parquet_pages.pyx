@@ -49,7 +49,7 @@ def decode_indexes(const uint8_t[::1] page, const uint8_t[::1] dictionary, uint8
     cdef size_t size = page.shape[0], count = out.shape[0] // ITEM_BYTES
     cdef size_t entries = dictionary.shape[0] // ITEM_BYTES
     cdef size_t at = 1, row = 0, bits, header, shift, run, step, bit, index, mask
-    # After each write, the compiler would load the pointers of the views again.
+    # Plain pointers: those in the memory views would be loaded again after each write.
     cdef const uint8_t *data = &page[0]
     cdef const uint8_t *known = &dictionary[0]
     cdef uint8_t *items = &out[0]
@@ -63,7 +63,7 @@ def decode_indexes(const uint8_t[::1] page, const uint8_t[::1] dictionary, uint8
                 raise ValueError("the page has too few runs")
             header |= <size_t>(page[at] & 0x7f) << shift
             at, shift = at + 1, shift + 7
-        # A run has groups of eight packed indexes, or one that is repeated.
+        # A run is either bit-packed indexes in groups of eight, or one index that is repeated.
         run = min((header >> 1) * (8 if header & 1 else 1), count - row)
         bit, step = 8 * at, bits if header & 1 else 0
         at += (header >> 1) * bits if header & 1 else (bits + 7) // 8
@@ -116,7 +116,7 @@ cdef class PageReader:
         self.data = self.view = view
 
     cdef Py_ssize_t skip(self, uint64_t size) except -1:
-        """Pass over some bytes, and return where they begin."""
+        """Skip `size` bytes, and return the offset at which they begin."""
         if size > <uint64_t>(self.data.shape[0] - self.at):
             raise ValueError("the page is incomplete")
         self.at += size
@@ -151,7 +151,8 @@ cdef class PageReader:
         return found
 
     cdef object value(self, uint64_t kind, int depth):
-        """Read a value of Thrift; return None for the kinds that are passed over."""
+        """Read a value in Thrift's compact protocol. Only integers, structs and lists are decoded;
+        other values are skipped, and give None."""
         cdef uint64_t zigzag, head, count
         if kind in (THRIFT_I16, THRIFT_I32, THRIFT_I64):
             zigzag = self.varint()
@@ -162,7 +163,7 @@ cdef class PageReader:
             head = self.data[self.skip(1)]
             count = head >> 4 if head < 0xf0 else self.varint()
             return [self.value(head & 15, depth + 1) for _ in range(count)]
-        if kind in (THRIFT_TRUE, THRIFT_FALSE, THRIFT_BYTE):  # in a list, a boolean has a byte
+        if kind in (THRIFT_TRUE, THRIFT_FALSE, THRIFT_BYTE):  # a boolean in a list takes a byte
             self.skip(1)
         elif kind == THRIFT_DOUBLE:
             self.skip(8)

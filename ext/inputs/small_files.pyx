@@ -1,4 +1,4 @@
-"""Examines or reads a small file in one call: `engine/kernels/small_files.pyi` is its manual."""
+"""Examine or read a small file in one call. `engine/kernels/small_files.pyi` has the details."""
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport int64_t, uint64_t

@@ -1,13 +1,14 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
 """Generator of synthetic text, at memory speed and with exact word counts.
 
-The policy (which letters, which frequencies, how fast new words appear) is made by
-`engine/corpora/generate.py` and arrives here as small integer tables; this file only draws from
-them. Integers only: the same tables and seed give the same bytes on every platform.
+`engine/corpora/generate.py` chooses the letters, the frequencies and the rate of new words, and
+passes them as small tables of integers. This module only draws from the tables. It uses no floating
+point, so the same tables and seed give the same bytes on every platform.
 
-A word is 32 bytes: two tallies, its length, its first letter, and up to 18 bytes of UTF-8, so a
-token costs one cache line. Tokens are drawn in batches of 64 and their lines are prefetched,
-because with millions of words every draw would otherwise wait for memory.
+Each word of the vocabulary takes 32 bytes: two counters, its length, its first letter, and up to 18
+bytes of UTF-8. So writing a word touches one cache line. Words are drawn in batches of 64, and
+their cache lines are prefetched, because with millions of words every draw would otherwise wait for
+memory.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize

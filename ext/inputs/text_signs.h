@@ -1,4 +1,5 @@
-/* Samples a text for bytes that ordinary prose lacks, so that most texts need no closer look. */
+/* Samples a text for *signs*: bytes that ordinary prose lacks. Most texts have none, and need no
+ * closer look. engine/kernels/lines.pyi explains each flag. */
 #ifndef ENGINE_TEXT_SIGNS_H
 #define ENGINE_TEXT_SIGNS_H
 #include <stddef.h>
@@ -12,7 +13,7 @@ enum { SIGN_START = 1, SIGN_SHIFT = 2, SIGN_SCRIPT = 4, SIGN_CASE = 8 };
 
 typedef uint8_t sign_vector __attribute__((vector_size(16)));
 
-/* Return the signs of 16 bytes; it reads one more. */
+/* Return the SIGN_ flags of each of the 16 bytes at `at`. Reads 17 bytes. */
 static inline sign_vector signs_at(const uint8_t *at) {
     sign_vector byte, next;
     memcpy(&byte, at, sizeof byte);
@@ -26,7 +27,8 @@ static inline sign_vector signs_at(const uint8_t *at) {
            (letter & (uint8_t)SIGN_CASE);
 }
 
-/* Return whether the first line may be a header of a mail, or the line before one in a mailbox. */
+/* Return whether a text begins like a mail header ("Name:"), or with the "From " line of an
+ * mbox. */
 static inline int begins_like_mail(const uint8_t *at, const uint8_t *end) {
     if (end - at >= 5 && !memcmp(at, "From ", 5)) return 1;
     if (at == end || *at < 'A' || *at > 'Z') return 0;
@@ -44,7 +46,8 @@ static inline int begins_like_markup(const uint8_t *at, const uint8_t *end) {
     case '<': case '{': case '\\': case '%': return 1;
     case '[': return at[1] <= '"' ? at[1] != '!' : (at[1] | 0x20) == '{' || !memcmp(at, "[Scr", 4);
     case '#': return memchr(at, '\t', (size_t)(end - at)) != NULL; /* CoNLL-U, not Markdown */
-    case '0': case '1': return at[1] < ' ' || at[2] < ' '; /* the number of a cue or of a token */
+    /* the number of a subtitle or of a CoNLL token */
+    case '0': case '1': return at[1] < ' ' || at[2] < ' ';
     default: return !memcmp(at, "WARC", 4) || !memcmp(at, "WEBV", 4);
     }
 }

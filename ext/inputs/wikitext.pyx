@@ -1,11 +1,12 @@
 """Strip the markup of MediaWiki. `engine/kernels/wikitext.pyi` has the documentation.
 
-`Stripper` reads the source once, and never goes back. It copies markup that opens something like
-any text, and notes the place on a stack of fixed size. Markup that closes it shortens the output.
-So whatever is never closed stays text, at no cost. `Paragraphs` then writes the result.
+There are two passes. `Stripper` reads the source once, without backtracking. It copies opening
+markup, such as "{{", to the output like any text, and pushes its position on a stack of fixed size.
+At the matching closing markup, it cuts the output back. So markup that is never closed stays as
+text, at no extra cost. `Paragraphs` then turns that output into the final text.
 
-A search ahead ends at the latest where the next search of its kind begins, and a byte of the output
-is moved at most once for each entry of the stack. So the time is linear.
+The time is linear: two look-aheads of the same kind never scan the same bytes, and a byte of the
+output is moved at most once for each entry of the stack.
 """
 
 cimport cython
@@ -35,9 +36,9 @@ cdef enum TagAction:
 
 cdef struct Opened:
     Construct construct
-    uint8_t *start  # of its markup in the output
-    uint8_t *label  # of a link
-    Py_ssize_t braces  # of a template, that are not closed yet
+    uint8_t *start  # where the opening markup is in the output
+    uint8_t *label  # where the label of a link begins in the output
+    Py_ssize_t braces  # opening braces of a template that are not closed yet
     bint is_in_url
 
 cdef dict TAGS = {
@@ -67,7 +68,7 @@ cdef frozenset HIDDEN_NAMESPACES = frozenset(("file", "image", "category"))
 
 
 cdef bytes byte_set(bytes members):
-    """Return a table that has 1 at each of the bytes."""
+    """Return a lookup table of 256 bytes, with 1 for each of the `members` and 0 for the others."""
     return bytes([byte in members for byte in range(256)])
 
 
@@ -114,7 +115,7 @@ cdef inline Text skip_name(Text at, Text end) noexcept:
 
 
 cdef bytes lower_name(Text at, Text end):
-    """Return a result of `skip_name` in lower case."""
+    """Return an ASCII name of at most NAME_BYTES_MAX letters and digits in lower case."""
     cdef uint8_t name[NAME_BYTES_MAX]
     cdef Py_ssize_t index
     for index in range(end - at):
@@ -200,7 +201,7 @@ cdef Text find_tag_end(Text at, Text end) noexcept:
 
 
 cdef Text find_end_tag(Text at, Text end, bytes name) noexcept:
-    """Return the position of the next tag with a name if that is an end tag, and else NULL."""
+    """Find the next tag called `name`. Return its position if it is an end tag, or else NULL."""
     cdef Text wanted = name
     cdef Py_ssize_t index, size = len(name)
     cdef bint is_end
@@ -271,16 +272,17 @@ cdef bint has_file_suffix(Text at, Text end) except -1:
 @cython.final
 @cython.internal
 cdef class Stripper:
-    """Removes the markup that has a structure. It never writes more bytes than it has read."""
+    """First pass: removes templates, tables, links, comments, and the markup of lists and headings.
+    It never writes more bytes than it has read."""
 
     cdef tuple hidden
     cdef Text first
     cdef Text at
     cdef Text end
     cdef uint8_t *out
-    cdef uint8_t *heading  # the start of the output's line, if that begins with "="
+    cdef uint8_t *heading  # where the current line begins in the output, if it begins with "="
     cdef bint is_list_item
-    cdef bint is_term  # of a list of definitions, which a colon ends
+    cdef bint is_term  # inside the term of a definition list, which ends at a colon
     cdef int depth
     cdef Opened stack[DEPTH_MAX]
     cdef int open_counts[<int>CONSTRUCTS]
@@ -334,7 +336,7 @@ cdef class Stripper:
         self.out += 1
 
     cdef inline void keep_only(self, uint8_t *start, Text kept, Text kept_end) noexcept:
-        """Replace the output from `start` on with a part of it."""
+        """Replace the output from `start` on with its part from `kept` to `kept_end`."""
         memmove(start, kept, kept_end - kept)
         self.drop_from(start)
         self.out += kept_end - kept
@@ -348,7 +350,8 @@ cdef class Stripper:
         return self.stack[self.depth - 1].construct if self.depth else NOTHING
 
     cdef Opened *push(self, Construct construct) noexcept:
-        """Open a construct at the end of the output. A full stack forgets its outer half."""
+        """Push a construct that begins at the current end of the output. If the stack is full, drop
+        its outer half first."""
         cdef int index, half = DEPTH_MAX // 2
         cdef Opened *opened
         if self.depth == DEPTH_MAX:
@@ -371,7 +374,7 @@ cdef class Stripper:
         return self.open_counts[<int>construct] > 0
 
     cdef inline Opened close(self, Construct construct) noexcept:
-        """Pop a construct that is open, and all that are open inside it."""
+        """Pop and return the innermost `construct`, which must be open, and drop all inside it."""
         while self.innermost() != construct:
             self.pop()
         return self.pop()
@@ -453,7 +456,7 @@ cdef class Stripper:
         elif template.is_in_url:
             self.read_url(self.at)
         else:
-            self.put(c' ')  # it may stand for a dash
+            self.put(c' ')  # the template may stand for a dash between two words
 
     # --- links ---
 
@@ -476,7 +479,8 @@ cdef class Stripper:
         return at + 2 if starts_with(at, self.end, b"//") else skip_scheme(at, self.end)
 
     cdef void read_url(self, Text start) noexcept:
-        """Skip the rest of a URL, or the part before a template."""
+        """Skip a URL from `start` to its end. If it contains a template, stop there and open the
+        template; `read_closing_brace` then skips the rest."""
         self.at = skip_url(start, self.end)
         if self.sees(b"{{"):
             self.read_opening_brace()
@@ -490,7 +494,8 @@ cdef class Stripper:
                 self.copy(1)
 
     cdef int read_colon(self) except -1:
-        """Remove a URL without brackets, whose scheme is already in the output."""
+        """Handle a colon. If it follows the scheme of a bare URL, remove the URL, whose scheme is
+        already in the output. If it ends the term of a definition list, end the paragraph."""
         cdef Text scheme = self.at
         cdef Text url = NULL
         cdef Construct innermost = self.innermost()
@@ -572,7 +577,8 @@ cdef class Stripper:
     # --- tags ---
 
     cdef int read_tag(self) except -1:
-        """Read a comment, or a tag that matters. `Paragraphs` removes the other tags."""
+        """Handle a "<" that begins a comment or one of the `TAGS`. Any other tag is copied, and
+        `Paragraphs` removes it later."""
         if self.sees(b"<!--"):
             self.at = skip_comment(self.at, self.end)
             return 0
@@ -600,7 +606,8 @@ cdef class Stripper:
         return 0
 
     cdef void read_content(self, bytes name, bint is_kept) noexcept:
-        """Copy or skip all up to the end tag, if there is one."""
+        """Copy the content of the element `name` if `is_kept`, or else skip it. Does nothing if the
+        element has no end tag."""
         cdef Text end_tag = find_end_tag(self.at, self.end, name)
         if end_tag and is_kept:
             self.copy(end_tag - self.at)
@@ -611,10 +618,11 @@ cdef class Stripper:
 @cython.final
 @cython.internal
 cdef class Paragraphs:
-    """Writes the output of `Stripper` as paragraphs of words with single spaces between them.
+    """Second pass: writes the output of `Stripper` as paragraphs with single spaces between words.
 
-    It decodes entities, and removes the markup that has no structure: quotes for bold and italic,
-    switches, tags, and rows outside of tables. It writes at most two bytes for each that it reads.
+    It decodes entities, and removes the remaining markup: quotes for bold and italic, switches such
+    as __NOTOC__, tags, and table rows outside of tables. It writes at most two bytes for each byte
+    that it reads.
     """
 
     cdef Text end
@@ -667,7 +675,8 @@ cdef class Paragraphs:
         return at
 
     cdef inline Text read_special(self, Text at) except NULL:
-        """Read what begins with a byte of `NOT_PLAIN`, and return the position after it."""
+        """Handle the markup or character at `at`, whose first byte is in `NOT_PLAIN`. Returns the
+        position after it."""
         cdef Text end = self.end
         cdef Text after = at
         cdef bint precedes_row
@@ -703,7 +712,9 @@ cdef class Paragraphs:
         after += starts_with(after, self.end, b";")  # some names, such as nbsp, do without it
         cdef str name = PyUnicode_DecodeUTF8(<const char *>at + 1, after - at - 1, NULL)
         text = unescape("&" + name) if is_number else html5.get(name)
-        if text is None or (is_number and len(text) > 1):  # which is more than a number
+        # A numeric reference decodes to one character, so a longer result means that it is
+        # malformed.
+        if text is None or (is_number and len(text) > 1):
             return at
         cdef bytes encoded = text.encode()
         if text.isspace():

@@ -1,5 +1,6 @@
-/* BLAKE2b-256 (RFC 7693) with AVX2, for the digest of snapshots. It takes a third of the time of
- * Python's own, which is most of the cost of a snapshot. The four rows of the state are vectors. */
+/* BLAKE2b-256 (RFC 7693) with AVX2, for the digest of snapshots. Hashing is most of the cost of a
+ * snapshot, and this code is faster than Python's hashlib. Each of the four rows of the state is
+ * one vector. */
 #ifndef ENGINE_BLAKE2B_H
 #define ENGINE_BLAKE2B_H
 #include <stddef.h>
@@ -10,7 +11,9 @@ enum { BLAKE2B_BLOCK = 128, BLAKE2B_DIGEST = 32 };
 
 typedef struct {
     uint64_t chain[8], total;
-    size_t used; /* of `block`, which is kept back because the last one is compressed differently */
+    /* Bytes in `block`. A full block waits for more input, because the last one is compressed
+     * differently. */
+    size_t used;
     uint8_t block[BLAKE2B_BLOCK];
 } blake2b_state;
 
@@ -42,7 +45,8 @@ static const uint8_t blake2b_sigma[10][16] = {
 
 #define BLAKE2B_LOAD(at) _mm256_loadu_si256((const __m256i *)(at))
 #define BLAKE2B_WORDS(i, j, k, l) _mm256_setr_epi64x(m[s[i]], m[s[j]], m[s[k]], m[s[l]])
-/* Shuffle that rotates each word to the right by whole bytes; `low` is that of the first word. */
+/* Mask for a byte shuffle that rotates each 64-bit word to the right by whole bytes. `low` is the
+ * part of the mask for the first word. */
 #define BLAKE2B_BYTES(low) _mm256_setr_epi64x(low, low + 0x0808080808080808, low, low + 0x0808080808080808)
 /* The function G on four columns. The message is added first, since `b` is the last to be ready. */
 #define BLAKE2B_MIX(x, y)                                                        \
@@ -54,7 +58,8 @@ static const uint8_t blake2b_sigma[10][16] = {
     d = _mm256_shuffle_epi8(d ^ a, BLAKE2B_BYTES(0x0100070605040302));           \
     c = _mm256_add_epi64(c, d);                                                  \
     b = _mm256_srli_epi64(b ^ c, 63) | _mm256_add_epi64(b ^ c, b ^ c)
-/* Turn diagonals into columns, or back. `b` stays in place, for the same reason. */
+/* Rotate the rows so that diagonals become columns, or back. Row `b` is the last to be ready, so it
+ * stays in place and the other three move. */
 #define BLAKE2B_TURN(of_a, of_c)                                                 \
     a = _mm256_permute4x64_epi64(a, of_a);                                       \
     c = _mm256_permute4x64_epi64(c, of_c);                                       \
@@ -107,7 +112,8 @@ static void blake2b_update(blake2b_state *state, const uint8_t *bytes, size_t si
     }
 }
 
-/* Write the digest of all bytes so far; the state is a copy, so more may follow. */
+/* Write the digest of all bytes so far. The state is passed by value, so the caller can add
+ * more. */
 static void blake2b_digest(blake2b_state state, uint8_t *digest) {
     memset(state.block + state.used, 0, BLAKE2B_BLOCK - state.used);
     blake2b_compress(&state, state.block, 1);

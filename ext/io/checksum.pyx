@@ -18,14 +18,14 @@ cdef extern from "blake2b.h" nogil:
     void blake2b_digest(blake2b_state state, uint8_t *digest)
 
 
-# Below this the sum takes less time than giving up the GIL and taking it again.
+# For fewer bytes, a checksum takes less time than releasing the GIL and taking it again.
 cdef enum:
     GIL_BYTES = 1 << 15
 
 
 @cython.boundscheck(False)
 def crc32c(const uint8_t[::1] data not None, uint32_t crc=0):
-    """CRC32C of `data`, continued from `crc`."""
+    """Return the CRC32C of `data`, continued from `crc`."""
     cdef size_t size = <size_t>data.shape[0]
     if size == 0:
         return crc

@@ -1,7 +1,8 @@
-/* Thread that sends prepared frames while the event loop works, for `ext/io/zmq_frames.pyx`.
+/* Thread that sends heartbeat frames while the event loop is busy, for `ext/io/zmq_frames.pyx`.
  *
- * A ZeroMQ socket may change threads at a memory barrier, so the loop takes `lock` for each use of a
- * socket that has a frame here. The thread never takes the GIL. */
+ * A ZeroMQ socket may pass from one thread to another only across a memory barrier. So the event
+ * loop takes `lock` whenever it uses a socket that has a heartbeat frame. The heartbeat thread
+ * never takes the GIL. */
 
 #include <pthread.h>
 #include <signal.h>
@@ -24,7 +25,8 @@ typedef struct {
     pthread_t thread, loop;
     struct timespec interval;
     heartbeat *first;
-    long long iteration, beats, cpu_time, cpu_time_max; /* `beats` and `cpu_time`: of this one */
+    /* `beats` and `cpu_time` count from the start of the event loop's current iteration. */
+    long long iteration, beats, cpu_time, cpu_time_max;
     int is_working, is_stopping;
 } heartbeats;
 
@@ -79,7 +81,8 @@ static void *heartbeats_run(void *argument)
     return 0;
 }
 
-/* Start the thread for the calling one. Returns 0 or an errno. */
+/* Start the heartbeat thread. The caller must be the thread of the event loop. Both times are in
+ * nanoseconds. Returns 0 or an errno. */
 static int heartbeats_start(heartbeats *h, long long interval, long long cpu_time_max)
 {
     sigset_t all, before;
@@ -90,7 +93,7 @@ static int heartbeats_start(heartbeats *h, long long interval, long long cpu_tim
     pthread_cond_init(&h->wake, 0);
     pthread_attr_init(&attributes);
     pthread_attr_setstacksize(&attributes, 1 << 19);
-    sigfillset(&all); /* signals must interrupt the wait of the loop */
+    sigfillset(&all); /* signals must go to the event loop's thread, to interrupt its wait */
     pthread_sigmask(SIG_SETMASK, &all, &before);
     int error = pthread_create(&h->thread, &attributes, heartbeats_run, h);
     pthread_sigmask(SIG_SETMASK, &before, 0);
@@ -101,7 +104,8 @@ static int heartbeats_start(heartbeats *h, long long interval, long long cpu_tim
 static void heartbeats_lock(heartbeats *h) { if (h) pthread_mutex_lock(&h->lock); }
 static void heartbeats_unlock(heartbeats *h) { if (h) pthread_mutex_unlock(&h->lock); }
 
-/* Replace the frame of a socket; size 0 removes it. Returns -1 if an allocation fails. */
+/* Set the heartbeat frame of a socket, or remove it if `size` is 0. Returns -1 if an allocation
+ * fails. */
 static int heartbeats_set(heartbeats *h, void *socket, const char *frame, size_t size)
 {
     heartbeat **link = &h->first, *new = size ? malloc(sizeof *new + size) : 0;
@@ -120,7 +124,8 @@ static int heartbeats_set(heartbeats *h, void *socket, const char *frame, size_t
     return 0;
 }
 
-/* Begin or end an iteration of the loop. Returns the number of beats in the one before. */
+/* Note that the event loop begins (`is_working`) or ends an iteration. Returns how often heartbeats
+ * were sent since the previous call. */
 static long long heartbeats_turn(heartbeats *h, int is_working)
 {
     pthread_mutex_lock(&h->lock);

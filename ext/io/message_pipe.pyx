@@ -1,4 +1,4 @@
-"""Messages over a pair of pipes. Each has its length in front, as a u32 in little-endian."""
+"""Messages over a pair of pipes. Each is preceded by its length, as a little-endian u32."""
 
 cimport cython
 import os

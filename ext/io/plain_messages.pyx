@@ -1,4 +1,5 @@
-"""Frames of plain messages, encoded and decoded in one pass.
+"""Encode and decode in one pass the frames of *plain* messages, which consist only of non-negative
+integers, booleans, byte strings, and arrays and records of these.
 
 `engine.wire.envelope` documents the header of a frame, and `engine.wire.codec` its body.
 """

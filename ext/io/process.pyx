@@ -1,4 +1,5 @@
-"""Process settings: title, parent-death signal, heartbeat; pidfds."""
+"""System calls for a process: its title in `ps`, a signal when the parent dies, pidfds, and a
+heartbeat in shared memory."""
 
 from cpython.exc cimport PyErr_SetFromErrno
 from cpython.ref cimport Py_INCREF

@@ -1,4 +1,4 @@
-"""Creation of `engine.record.Record` objects without a call of Python code."""
+"""Create `engine.record.Record` objects without calling Python code."""
 
 from cpython.object cimport PyObject
 from cpython.tuple cimport PyTuple_GET_SIZE

@@ -99,7 +99,7 @@ cdef class RecordBatch:
 
     @property
     def watermark(self):
-        """Return the synced position that the records carry."""
+        """Return the position up to which the log was synced, which each record header stores."""
         return self.head.watermark
 
     cdef int put(self, int kind, const uint8_t *body, size_t size, uint32_t crc) except -1:
@@ -114,7 +114,8 @@ cdef class RecordBatch:
         return 0
 
     def put_entries(self, uint32_t group, uint64_t first, tuple entries not None):
-        """Append entries; return their positions, sizes and terms, and the indexes of CONFIG."""
+        """Append log entries, starting at index `first`. Returns their positions, sizes and terms,
+        and the indexes of those that change the configuration."""
         cdef Py_ssize_t count = len(entries), i
         cdef array.array positions = array.clone(POSITIONS, count, zero=False)
         cdef array.array sizes = array.clone(SIZES, count, zero=False)
@@ -172,7 +173,8 @@ cdef class RecordBatch:
         self.put(BASE, body, size, crc32c(0, body, size))
 
     def put_missing_end(self, uint32_t group, uint64_t index, uint64_t term):
-        """Append the known end of a group's log, part of which is missing."""
+        """Append a record that a group's log is known to reach `index` and `term`, although some of
+        its entries are missing."""
         self.head.group, self.head.index, self.head.term, self.head.entry = group, index, term, 0
         self.put(LOST, NULL, 0, 0)
 
@@ -181,7 +183,11 @@ cdef class RecordBatch:
 
 
 cdef tuple _columns(const uint8_t *data, list spans, size_t count, size_t end, uint32_t previous):
-    """Return the headers of the verified records in these spans, and the starts of entry runs."""
+    """Return the header fields of the verified records in `spans`, one column for each field.
+
+    The result also lists the records that begin a run (consecutive entries of one group, or one
+    record of another kind), and those that change the configuration.
+    """
     cdef _Column kinds = _Column(2 * count), groups = _Column(4 * count)
     cdef _Column indexes = _Column(8 * count), terms = _Column(8 * count)
     cdef _Column watermarks = _Column(8 * count), offsets = _Column(8 * count)
@@ -220,7 +226,8 @@ cdef tuple _columns(const uint8_t *data, list spans, size_t count, size_t end, u
 @cython.boundscheck(False)
 def scan(const uint8_t[::1] data not None, size_t start, uint32_t seed, uint64_t position,
          uint32_t previous):
-    """Return the chain of valid records that begins at `start`."""
+    """Return the headers of the valid records from `start` on, as long as each names the CRC of the
+    record before it. The first must name `previous`."""
     cdef size_t end = start, count = 0
     cdef size_t size = <size_t>data.shape[0]
     cdef const uint8_t *bytes = &data[0] if size else NULL
@@ -232,7 +239,8 @@ def scan(const uint8_t[::1] data not None, size_t start, uint32_t seed, uint64_t
 
 @cython.boundscheck(False)
 def search(const uint8_t[::1] data not None, size_t start, uint32_t seed, uint64_t position):
-    """Return all valid records at multiples of 8 from `start` on, chained or not."""
+    """Return the headers of all valid records at multiples of 8 from `start` on, even if they do
+    not name the CRC of the record before them."""
     cdef size_t end = start, count = 0, length = 0
     cdef size_t size = <size_t>data.shape[0]
     cdef const uint8_t *bytes = &data[0] if size else NULL

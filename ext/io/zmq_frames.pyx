@@ -80,7 +80,9 @@ cdef class FrameSocket:
     cdef heartbeats *_shared  # set while another thread may use the socket
     cdef readonly object socket  # keeps the underlying socket alive
     cdef bint _routed, _identify_peers
-    cdef bint _touched  # used since the last poll, so its descriptor's readiness may be consumed
+    # The socket was used since the last poll, so a message may wait although its descriptor is not
+    # readable.
+    cdef bint _touched
     cdef public bint idle
     cdef public long malformed
 
@@ -331,7 +333,8 @@ cdef class HeartbeatThread:
 
 
 cpdef long long next_pause(long long pause, bint contended) noexcept:
-    """Return the pause that follows this one, after busy polling with or without contention."""
+    """Return the next length of the pause in busy polling: twice `pause` if the last busy poll had
+    to compete for the CPU, and else a sixteenth less."""
     if contended:
         return min(2 * pause, PAUSE_MAX)
     return max(pause - pause // 16, PAUSE_MIN)
@@ -342,7 +345,8 @@ cdef class Poller:
     cdef pollfd *_fds
     cdef long long _spin, _short_wait
     cdef bint _busy
-    cdef long long _spin_allowed_at, _pause  # no busy-polling before; next pause under contention
+    # The time at which busy polling may resume, and how long it pauses after the next contention.
+    cdef long long _spin_allowed_at, _pause
     cdef readonly long spin_count
     cdef public bint may_spin
 
@@ -429,7 +433,8 @@ cdef class Poller:
                 return 0
 
     cdef void _adapt_pause(self, bint contended, int found) noexcept:
-        """Back off exponentially: under contention each busy-poll costs a time slice."""
+        """Suspend busy polling if it had to compete for the CPU, since each such poll costs a time
+        slice. The pause grows exponentially, and shrinks after each poll that succeeds."""
         if contended:
             self._spin_allowed_at = frames_now() + self._pause
             self._pause = next_pause(self._pause, True)
@@ -465,7 +470,8 @@ cdef class Poller:
         return 0
 
     cdef int _check_readable(self, list ready) except -1:
-        """Add the readable sources. A ZeroMQ descriptor also signals events other than messages."""
+        """Append the readable sources to `ready`. A ZeroMQ socket is checked for a message first,
+        because its descriptor also signals other events."""
         cdef Py_ssize_t at
         for at in range(len(self._sources)):
             if self._fds[at].fd < 0 or not self._fds[at].revents:

@@ -93,19 +93,20 @@ static int open_name(int at, const char *path, int flags, mode_t mode) {
     return fd;
 }
 
-// The harness changes faults without the lock, and sets the field that starts one last. So that field
-// is read once, before the fault's other fields.
+// Read the field that enables an injected fault. The test harness changes faults without the lock,
+// and writes this field last. So read it only once, and before the other fields of the fault.
 static int64_t read_fault(int64_t *field) {
     return __atomic_load_n(field, __ATOMIC_ACQUIRE);
 }
 
-// Update such a field, unless the harness has changed it since it was read.
+// Set a field of an injected fault to `value`, unless the test harness has changed it since
+// `read_fault` returned `seen`.
 static void update_fault(int64_t *field, int64_t seen, int64_t value) {
     __atomic_compare_exchange_n(field, &seen, value, 0, __ATOMIC_RELAXED, __ATOMIC_RELAXED);
 }
 
-// Return how many bytes of a write succeed, by the injected errors; 0 sets errno. The caller holds the
-// lock.
+// Apply the injected faults to a write of `total` bytes at offset `at`, in a file of `size` bytes.
+// Returns how many bytes may be written. If that is 0, errno is set. The caller holds the lock.
 static uint64_t allowed(uint64_t at, uint64_t total, uint64_t size) {
     int64_t left = read_fault(&power->write_left), shorten = read_fault(&power->shorten);
     uint64_t end = at + total, begin = at > size ? at : size;
@@ -172,7 +173,7 @@ static ssize_t write_recorded(int fd, const struct iovec *pieces, int count, int
     return result;
 }
 
-// Return whether this is stderr and writing to its log file should fail. Sets errno in that case.
+// Return whether `fd` is stderr and an injected fault makes writes to it fail. If so, set errno.
 static int is_failing_log(int fd) {
     int64_t error = power != NULL && fd == STDERR_FILENO ? read_fault(&power->stderr_errno) : 0;
     if (error == 0)

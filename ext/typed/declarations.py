@@ -65,9 +65,11 @@ def _definitions(module: str) -> dict[str, ast.stmt]:
 
 @cache
 def _homes(module: str) -> dict[str, str]:
-    """Return the module of each name that a module defines, or imports from its definition."""
+    """Map each name to the module that defines it, for the names that `module` defines itself or
+    imports directly from their defining module."""
     tree = ast.parse(text := (ROOT / source_of(module)).read_text("utf-8"))
-    # A name with a C type is no attribute of the module, so one that it exports has none.
+    # A name that is declared with a C type is no longer an attribute of the module. So the names
+    # that the module exports are left out here.
     exported = re.findall(r"\w+", text.partition("__all__ = [")[2].partition("]")[0])
     imported = {
         alias.name: node.module
@@ -82,8 +84,8 @@ def _homes(module: str) -> dict[str, str]:
 
 @cache
 def _usage() -> tuple[set[str], set[str]]:
-    """Return the classes that have subclasses, and the private names that are used in another way
-    than in a call on `self` in compiled code."""
+    """Return two sets: the names of the classes that have subclasses, and the private names that
+    must stay visible to Python, because something other than `self` in compiled code uses them."""
     bases, names, classes = set(), set(), {cls.name for cls in _all_classes()}
     sources = set(map(source_of, MODULES))
     for file in (ROOT / "engine").rglob("*.py"):
@@ -108,7 +110,8 @@ def _own_attribute(target: ast.expr) -> str:
 
 
 def _assignments(node: ast.AST) -> Iterator[tuple[ast.expr, ast.expr | None]]:
-    """Yield the targets of a statement, each with its value if it has one of its own."""
+    """Yield (target, value) for each target of an assignment. The value is None for a target that
+    is unpacked from something other than a tuple literal."""
     if isinstance(node, ast.AnnAssign) and node.value is not None:
         yield node.target, node.value
     for target in node.targets if isinstance(node, ast.Assign) else ():
@@ -124,7 +127,7 @@ def _assignments(node: ast.AST) -> Iterator[tuple[ast.expr, ast.expr | None]]:
 
 
 def _is_record(module: str, name: str) -> bool:
-    """Return whether a name in a module is a record that exists before the module is loaded."""
+    """Return whether a name in `module` is a `Record` class from a module that is not compiled."""
     home = _homes(module).get(name, module)
     node = _definitions(home).get(name)
     is_class = home not in MODULES and isinstance(node, ast.ClassDef)
@@ -173,7 +176,7 @@ def _signature(module: str, function: ast.FunctionDef) -> str:
         parameters[position] += "=*"
     kind = "cdef" if _is_only_in_c(name) else "cpdef"
     result = _type(module, function.returns)
-    # Without this, each caller would ask the interpreter whether there is an exception.
+    # Without `except? -1`, each caller would have to check for an exception after every call.
     error = " except? -1" if result == SCALARS["bool"] else ""
     return f"{kind} {result} {name}({', '.join(parameters).replace('object self', 'self')}){error}"
 
@@ -193,7 +196,7 @@ def _function_lines(module: str, function: ast.FunctionDef, signature: str) -> I
 
 
 class Class:
-    """A compiled class. `lineage` leads from the root of its hierarchy to it."""
+    """A compiled class. `lineage` lists its base classes, root first, and then the class itself."""
 
     def __init__(self, module: str, node: ast.ClassDef, base: Class | None) -> None:
         self.module, self.node, self.name, self.base = module, node, node.name, base
@@ -219,7 +222,8 @@ class Class:
         return assigned | annotated | (self.base.attributes() if self.base else {})
 
     def signature(self, name: str) -> str:
-        """Return the declaration of a method, if all classes of the hierarchy can share it."""
+        """Return the C declaration of a method, or "" if it has to stay a Python method: because it
+        is used as a callback, or because classes of the hierarchy declare it differently."""
         family = [one for one in _all_classes() if one.lineage[0] is self.lineage[0]]
         if any(name in one.read_names for one in family):
             return ""
@@ -296,8 +300,8 @@ def _record_lines(module: str, names: list[str]) -> Iterator[str]:
 
 
 def write_declarations() -> None:
-    """Write the `.pxd` files that have changed. Remove what is left of a module that is no longer
-    listed, since its compiled form would hide it."""
+    """Write the `.pxd` files that have changed. Delete the `.pxd` and `.so` files of a module that
+    is no longer in `modules.txt`, since Python would import the `.so` instead of the source."""
     texts = {module: "\n".join(_module_lines(module)) for module in MODULES}
     imports = sorted(set(re.findall(r"from (\S+) cimport (\w+)", "\n".join(texts.values()))))
     for module in {module for module, _ in imports} - set(MODULES):
