@@ -1,12 +1,13 @@
-/* Records of counted words: keys, a cursor over one sorted segment, and the output of a merge.
+/* Records of counted words: keys, a cursor over one sorted segment, and the *sink*, which writes
+ * the output of a merge.
  *
- * A key is compared by its first 16 bytes as two big-endian numbers; padding with zeros keeps the
- * order, and what is equal there is settled by length and, past 16 bytes, by memcmp.
+ * Keys are compared by their first 16 bytes, padded with zeros, as two big-endian numbers. If these
+ * are equal, memcmp of the remaining bytes decides, and then the length.
  *
- * The cursor does not rely on valid contents even if a block's checksum is correct: lengths are
- * checked against the block, and keys must ascend, also across blocks. The sink writes a key to its
- * final place in the output and appends the count once it is known, so a key outlives its blocks.
- */
+ * The cursor does not trust a block even if its checksum is correct: lengths are checked against
+ * the block, and keys must ascend, also across blocks. The sink writes a key to its final place in
+ * the output at once, and appends the count when it is known. So the key stays available after its
+ * input block is gone. */
 #ifndef ENGINE_COUNT_MERGE_H
 #define ENGINE_COUNT_MERGE_H
 #include <fcntl.h>
@@ -24,14 +25,15 @@ typedef struct {
     size_t length;
 } counts_stop_word;
 
-/* The word whose records are being added up, if documents were counted; see count_rows.h. */
+/* The *row* of a merge that counts documents: the word whose records are being added up to one line
+ * of output. See count_rows.h. */
 typedef struct {
-    uint8_t *key, *next; /* its group and word, and room for the next key */
-    size_t capacity;     /* of both */
+    uint8_t *key, *next; /* the row's group and word; a spare buffer for the next key */
+    size_t capacity;     /* of each of these two buffers */
     size_t length, group_length;
     uint64_t count, documents;
-    uint8_t *packed;                      /* the packed words of the group, ... */
-    const uint8_t *unpacked, *packed_end; /* ... of which these have no line yet */
+    uint8_t *packed;                      /* the group's words that came packed in one key */
+    const uint8_t *unpacked, *packed_end; /* the part of `packed` that is not written yet */
     int is_grouped, is_table;
     int needs_heading; /* no line of the word's group has been written */
 } counts_row;
@@ -42,8 +44,9 @@ typedef struct {
     blocks_failure failure;
     uint64_t *page; /* or NULL */
     blocks_output output;
-    int text;           /* lines of `key count`, or blocks */
-    runs_header header; /* of the blocks written: the template, and the records of the open one */
+    int text;           /* write lines `key count` instead of blocks */
+    /* template for the output blocks; `records` counts those of the open block */
+    runs_header header;
     int writeback;      /* see counts_start_writeback */
     uint64_t submitted; /* bytes whose writeback has been started */
     uint64_t keys;
@@ -51,7 +54,7 @@ typedef struct {
     int filtered; /* lines are left out by `min_count` or by stop words */
     uint64_t min_count;
     const counts_stop_word *stop_words, *stop_words_end; /* ascending */
-    const counts_stop_word *stop_word;                   /* the first that is not yet passed */
+    const counts_stop_word *stop_word;                   /* the first that may still match a key */
     counts_row *row;                                     /* or NULL */
 } counts_merge;
 
@@ -67,8 +70,8 @@ static inline int counts_overflow(counts_merge *merge) {
 
 typedef struct {
     uint64_t high, low;   /* bytes 0-7 and 8-15, big-endian, zeros behind the end */
-    size_t length;        /* COUNTS_END: behind the last key, greater than all keys */
-    const uint8_t *bytes; /* length of them, and at least COUNTS_READABLE can be read */
+    size_t length;        /* or COUNTS_END after the last key, which sorts after all keys */
+    const uint8_t *bytes; /* the whole key; at least COUNTS_READABLE bytes can be read here */
 } counts_key;
 
 typedef struct {
@@ -84,7 +87,8 @@ static inline uint64_t counts_big_endian(const uint8_t *bytes) {
     return __builtin_bswap64(word);
 }
 
-/* Lengths are unpredictable, so the bytes behind a key are masked without a jump. */
+/* Return the key for `length` bytes. Lengths are unpredictable, so the bytes after the key are
+ * masked out without a branch. */
 static inline counts_key counts_make_key(const uint8_t *bytes, size_t length) {
     static const uint64_t ones_then_zeros[4] = {UINT64_MAX, UINT64_MAX};
     const uint8_t *mask = (const uint8_t *)ones_then_zeros + 16 - (length < 16 ? length : 16);
@@ -151,11 +155,11 @@ typedef struct {
     const uint8_t *next, *limit;
     uint32_t left; /* records of the block not yet read */
     blocks_reader reader;
-    uint8_t *last; /* copy of the previous block's last key, whose window is gone */
+    uint8_t *last; /* copy of the previous block's last key, since that block is overwritten */
     size_t last_capacity;
 } counts_cursor;
 
-/* Close is safe on a cursor whose memory is zeroed, and after a failed open. */
+/* Close a cursor. This is safe if its memory is zeroed, and after a failed open. */
 static inline void counts_close_cursor(counts_cursor *cursor) {
     blocks_close_reader(&cursor->reader);
     free(cursor->last);
@@ -285,7 +289,8 @@ static inline int counts_begin_record(counts_merge *merge, const counts_key *key
     return 0;
 }
 
-/* Return whether a key is a stop word. Keys ascend, so smaller stop words are passed for good. */
+/* Return whether a key is a stop word. Keys must be passed in ascending order, since the search
+ * continues where the previous one ended. */
 static int counts_is_stop_word(counts_merge *merge, const uint8_t *bytes, size_t length) {
     for (; merge->stop_word != merge->stop_words_end; merge->stop_word++) {
         const counts_stop_word *word = merge->stop_word;
@@ -297,7 +302,9 @@ static int counts_is_stop_word(counts_merge *merge, const uint8_t *bytes, size_t
 
 #include "count_rows.h"
 
-/* Append the count to the key `written`, or take the key back if it is filtered out. */
+/* Finish the record that `counts_begin_record` began with the key `written`: append its count, or
+ * remove the key from the output if it is filtered out. If documents are counted, the record goes
+ * to `counts_add_to_row` instead. */
 static inline int counts_end_record(counts_merge *merge, const counts_key *written, uint64_t count) {
     if (merge->row) return counts_add_to_row(merge, written, count);
     if (COUNTS_UNLIKELY(merge->filtered) &&

@@ -1,8 +1,8 @@
 """Merge sorted runs of counted words into lines or into another run.
 
 The work is in C: `run_blocks.h` reads and writes blocks, `count_merge.h` their records, and
-`loser_tree.h` merges
-them. Here are the arguments, the errors and the GIL.
+`loser_tree.h` merges them. This file only converts arguments, raises exceptions and releases the
+GIL.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
@@ -184,7 +184,8 @@ def merge_to_text(segments, int out, *, uint64_t job, uint32_t partition, uint64
                   uint64_t[::1] page=None, uint64_t min_count=1, stop_words=(),
                   bint writeback=False, bint documents=False, bint grouped=False,
                   bint table=False):
-    """Write `key count` lines to `out`, sorted: (keys, sum of counts, bytes, crc32c)."""
+    """Merge segments into sorted lines `key count` in the file `out`. Returns the number of keys,
+    the sum of their counts, and the size and CRC32C of the output."""
     cdef counts_merge merge = begin(job, partition)
     cdef counts_row row
     memset(&row, 0, sizeof(row))
@@ -217,7 +218,8 @@ def merge_to_text(segments, int out, *, uint64_t job, uint32_t partition, uint64
 def merge_to_section(segments, int out, int64_t offset, *, uint64_t job, uint32_t task,
                      uint32_t attempt, uint32_t partition, uint64_t memory,
                      uint64_t[::1] page=None):
-    """Merge into one segment at `offset` of `out`: (offset, length, records)."""
+    """Merge segments into one, at `offset` of the file `out`. Returns its offset, its length and
+    its number of records."""
     if offset < 0:
         raise ValueError("the offset is negative")
     cdef counts_merge merge = begin(job, partition)

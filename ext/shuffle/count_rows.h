@@ -1,7 +1,11 @@
-/* The sink of a merge whose keys count documents: adds up the records of each word to one line.
- * engine/storage/sorted_runs.py describes these keys. count_merge.h includes this file. */
+/* Output of a merge of word counts that also count documents. count_merge.h includes this file.
+ *
+ * A word may have several keys, which engine/storage/sorted_runs.py describes. Their records are
+ * added up in a *row* (`counts_row`), which becomes one line. A small group of words may instead
+ * come *packed*: as one key that lists all its words with their counts. */
 
-/* Return whether `length` bytes differ; 16 more can be read. Most keys take one round. */
+/* Return whether two strings of `length` bytes differ. Both must have 16 readable bytes after them.
+ * Most keys need only one iteration. */
 static inline int counts_differ(const uint8_t *one, const uint8_t *other, size_t length) {
     for (size_t at = 0;; at += 16) {
         counts_key a = counts_make_key(one + at, length - at), b = counts_make_key(other + at, length - at);
@@ -10,7 +14,8 @@ static inline int counts_differ(const uint8_t *one, const uint8_t *other, size_t
     }
 }
 
-/* Return the position of the first byte from `at` on that ends the word of a key, or its size. */
+/* Return where the word in a key ends: at the first marker byte (up to RUNS_PARTIAL_DOCUMENT) from
+ * `at` on, or at `size` if there is none. */
 static inline size_t counts_word_end(const uint8_t *key, size_t at, size_t size) {
     const uint64_t every = 0x0101010101010101u;
     for (uint64_t bytes;; at += sizeof bytes) {
@@ -21,8 +26,9 @@ static inline size_t counts_word_end(const uint8_t *key, size_t at, size_t size)
     }
 }
 
-/* Write `[group TAB]word count`. A table has `word count documents`, and before the first word of a
- * group the heading `TAB group`. */
+/* Write the line of a word, unless it is filtered out. The line is `[group TAB]word count`. With
+ * `is_table` it is `word count documents`, and a line `TAB group` precedes the first word of each
+ * group. */
 static inline int counts_write_line(counts_merge *merge, const counts_entry *entry) {
     counts_row *row = merge->row;
     const counts_key *word = &entry->word;
@@ -53,7 +59,9 @@ static inline int counts_write_line(counts_merge *merge, const counts_entry *ent
 
 /* --- packed words ----------------------------------------------------------------------------- */
 
-/* Read the entry at `at`, and return its end. Without a whole one, it is behind all words. */
+/* Read one packed word with its counts into `entry`, and return the position after it. If no
+ * complete one is left, set the word to `counts_end`, which sorts after all words, and return
+ * `end`. */
 static inline const uint8_t *counts_unpack(const uint8_t *at, const uint8_t *end, counts_entry *entry) {
     uint64_t length;
     if ((at = counts_get_uvarint(at, end, &length)) && length < (uint64_t)(end - at)) {
@@ -66,7 +74,8 @@ static inline const uint8_t *counts_unpack(const uint8_t *at, const uint8_t *end
     return end;
 }
 
-/* Add packed words, `times` times, to those of the row's group. */
+/* Merge the packed words from `at` to `end` into those that the row already holds for its group.
+ * Their counts are multiplied by `times`. */
 static int counts_add_packed(counts_merge *merge, const uint8_t *at, const uint8_t *end, uint64_t times) {
     counts_row *row = merge->row;
     size_t size = (size_t)(end - at);
@@ -96,7 +105,9 @@ static int counts_add_packed(counts_merge *merge, const uint8_t *at, const uint8
 
 /* --- rows ------------------------------------------------------------------------------------- */
 
-/* Write the line of the row's word, if it has one, after those of the packed words before it. */
+/* Finish the current row: write the lines of the packed words that sort before the row's word, and
+ * then that word's line, if the row has a word. An equal packed word is added to that line. With
+ * `ends_group`, also write all remaining packed words. */
 static inline int counts_end_row(counts_merge *merge, int ends_group) {
     counts_row *row = merge->row;
     counts_entry own = {counts_end, row->count, row->documents}, packed;
@@ -128,7 +139,8 @@ static int counts_grow_row(counts_merge *merge, size_t capacity) {
     return 0;
 }
 
-/* Take back the key `written`, and add its record to the row of its word. */
+/* Remove the key `written` from the output, and add its record to the current row. If the key has
+ * another word or group, finish that row first and begin a new one. */
 static int counts_add_to_row(counts_merge *merge, const counts_key *written, uint64_t count) {
     counts_row *row = merge->row;
     size_t size = written->length, group = row->group_length;

@@ -1,7 +1,7 @@
 """External sort of lines or of records of one size.
 
-The work is in C: `record_table.h` reads and sorts, `record_runs.h` writes and merges. Here are the
-arguments, the errors and the GIL.
+The work is in C: `record_table.h` reads and sorts, `record_runs.h` writes and merges. This file
+only converts arguments, raises exceptions and releases the GIL.
 """
 
 from busy_flag cimport enter, leave

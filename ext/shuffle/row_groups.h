@@ -1,4 +1,4 @@
-/* Groups the rows of Arrow columns by their keys, and folds the numbers of each group. */
+/* Groups the rows of Arrow columns by their keys, and aggregates the numbers of each group. */
 #ifndef ENGINE_ROW_GROUPS_H
 #define ENGINE_ROW_GROUPS_H
 #include "shuffle_folds.h"
@@ -15,7 +15,7 @@ typedef struct {
 } column;
 
 typedef struct {
-    uint32_t *of_row; /* groups are numbered in the order of their first rows */
+    uint32_t *of_row; /* each row's group; groups are numbered in the order of their first rows */
     uint32_t *first_rows;
     size_t rows, count, limit;
 } row_groups;
@@ -25,7 +25,9 @@ static inline int column_has(const column *from, size_t row) {
     return !from->validity || (from->validity[row >> 3] >> (row & 7) & 1);
 }
 
-/* Call a loop with constants for the most common layout, so that the compiler drops its branches. */
+/* A ROWS_LOOP function is always inlined. Its caller tests for the most common layout of a column
+ * (COLUMN_IS) and passes that layout as constants (COLUMN_AS), so that the compiler removes the
+ * branches on it. */
 #define ROWS_LOOP static inline __attribute__((always_inline))
 #define COLUMN_IS(from, kind_, width_) (!from.validity && from.kind == kind_ && from.width == width_)
 #define COLUMN_AS(from, kind, width) \
@@ -48,7 +50,8 @@ static inline __int128 column_integer(const column *from, size_t row) {
 
 static inline double column_float(const column *from, size_t row) { COLUMN_LOAD(double); }
 
-/* Return an integer with the order of keys, in which -0.0 is 0.0 and NaN is the largest. */
+/* Return an integer that sorts like the number in a row. As among the keys of a job, -0.0 equals
+ * 0.0, and NaN is the largest. */
 static inline __int128 column_rank(const column *from, size_t row) {
     if (from->kind != COLUMN_FLOAT)
         return column_integer(from, row);
@@ -56,7 +59,8 @@ static inline __int128 column_rank(const column *from, size_t row) {
     return isnan(column_float(from, row)) ? INT64_MAX : bits < 0 ? -(bits & INT64_MAX) : bits;
 }
 
-/* Set a code that only equal items share: a short item itself, or its number in `seen`. */
+/* Set `*code` to a number that is equal for two rows only if their items are equal. A short item is
+ * its own code. A longer one is added to the index `seen`, and its number there gives the code. */
 ROWS_LOOP int column_code(const column *from, size_t row, key_index *seen, uint64_t *code) {
     const uint8_t *data = from->items + (from->offset + row) * (size_t)from->width;
     size_t size = (size_t)from->width;
@@ -83,15 +87,18 @@ ROWS_LOOP int column_code(const column *from, size_t row, key_index *seen, uint6
     return number < 0 ? ROWS_NO_MEMORY : ROWS_DONE;
 }
 
-/* Divide the groups by one more column. Refuses to make more than `limit` of them. */
+/* Split the groups by one more key column, so that the rows of each group are equal in it too.
+ * Returns ROWS_REFUSED if that gives more than `limit` groups, or if the column is damaged. */
 ROWS_LOOP int rows_divide_loop(row_groups *groups, column from) {
     typedef struct {
         uint64_t code;
-        uint32_t parent; /* the earlier group, and a bit for whether the item is not null */
+        /* the row's group before the split, times 2, plus 1 unless the item is null */
+        uint32_t parent;
     } group_key;
     int bits = 65 - __builtin_clzll(groups->limit), status = ROWS_DONE;
     size_t mask = ((size_t)1 << bits) - 1, count = 0;
-    uint32_t *slots = PyMem_RawCalloc(mask + 1, sizeof *slots); /* a group + 1 */
+    /* group number + 1, or 0 if empty */
+    uint32_t *slots = PyMem_RawCalloc(mask + 1, sizeof *slots);
     group_key *keys = PyMem_RawMalloc((groups->limit + 1) * sizeof *keys);
     key_index seen = {0};
     if (!slots || !keys)
@@ -130,7 +137,8 @@ static int rows_divide(row_groups *groups, column from) {
     return rows_divide_loop(groups, from);
 }
 
-/* Add the numbers from a row on; returns the first row that its sum cannot take, or the end. */
+/* Add the number of each row from `row` on to the sum of its group. Stops at the first number that
+ * does not fit in that sum, and returns its row, or else the number of rows. */
 ROWS_LOOP size_t rows_add_loop(const row_groups *groups, column from, size_t row, fold *sums) {
     const uint32_t *of_row = groups->of_row;
     for (size_t end = groups->rows; row < end; row++) {
@@ -158,7 +166,8 @@ static size_t rows_add(const row_groups *groups, column from, size_t row, fold *
     return rows_add_loop(groups, from, row, sums);
 }
 
-/* Replace each of `best`, a row of its group, by the first one with the largest or smallest item. */
+/* For each group, set best[group] to the first row with the largest item, or the smallest unless
+ * `largest`. Nulls are ignored. On entry, best[group] must be the first row of the group. */
 static void rows_select(const row_groups *groups, column from, int largest, uint32_t *best) {
     for (size_t row = 0; row < groups->rows; row++) {
         uint32_t *one = best + groups->of_row[row];

@@ -1,5 +1,5 @@
 # cython: boundscheck=False, wraparound=False
-"""Group the rows of Arrow columns, and fold the numbers of each group; see row_groups.pyi."""
+"""Group the rows of Arrow columns, and aggregate the numbers of each group; see row_groups.pyi."""
 
 cimport cython
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
@@ -123,7 +123,8 @@ cdef class RowGroups:
         try:
             while (row := rows_add(&self.groups, numbers.data, row, sums)) < self.groups.rows:
                 group = self.groups.of_row[row]
-                if not take_out(sums + group, found[group]):  # no sum takes this float
+                # Empty the sum and retry. If it was empty, no sum can take this float: list it.
+                if not take_out(sums + group, found[group]):
                     found[group][0] += 1
                     found[group].append(column_float(&numbers.data, row))
                     row += 1
@@ -135,7 +136,11 @@ cdef class RowGroups:
 
 
 cdef bint take_out(fold *one, list found) except -1:
-    """Move a sum to a count and its parts; return whether it had any number."""
+    """Move the sum in the accumulator `one` to `found`, and reset the accumulator.
+
+    `found` is a list of a count, followed by numbers that add up to the exact total. Returns False
+    if the accumulator was empty.
+    """
     if not one.count:
         return False
     found[0] += one.count

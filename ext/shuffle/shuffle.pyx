@@ -1,16 +1,17 @@
 # cython: boundscheck=False, wraparound=False, initializedcheck=False
-"""Group, encode and merge the pairs of jobs whose map and reduce are Python.
+"""Group, encode and merge the pairs of jobs whose map and reduce are written in Python.
 
-Three costs decide how fast a Python job is, after the user's own code: resuming the generator,
-finding the key, and making objects of what a merge reads. So the loop around the generator is here,
-a table is a log with an index of its keys (`shuffle_index.h`), and values are read by
-`shuffle_values.h` instead of by one call of msgpack a record.
-Blocks are built and merged in C (`shuffle_blocks.h`).
+Apart from the user's own code, three costs decide how fast such a job is: resuming the generator of
+`map`, looking up each key, and creating objects for the values that a merge reads. So the loop
+around the generator is compiled here. The table of pairs is an append-only log with an index of its
+keys (`shuffle_index.h`). `shuffle_values.h` decodes values, which saves a call of msgpack for each
+record. Blocks are built and merged in C (`shuffle_blocks.h`).
 
-What a table keeps is either a value that cannot change (str, bytes, int, float, bool, None), as it
-came, or the msgpack of anything else, made when it was yielded: a value that cannot be stored is
-then an error of the record that yielded it, and a list that map changes later does no harm. No
-object here points back at one that points to it, since workers run without a garbage collector.
+The table keeps an immutable value (str, bytes, int, float, bool, None) as it is. Any other value is
+encoded with msgpack as soon as it is yielded. So a value that cannot be stored is reported for the
+record that yielded it, and `map` may safely change a list after yielding it.
+
+The objects here form no reference cycles, since workers run without the garbage collector.
 """
 
 cimport cython

@@ -1,12 +1,15 @@
-# Built-in aggregations: adds the numbers of a table to accumulators instead of its log.
+# Built-in aggregations, such as sums. A number that map yields is added to the accumulator (`fold`)
+# of its key, instead of being appended to the table's log of pairs.
 #
 # `settle` moves the accumulators to the log, as the partial results that
-# engine/mapreduce/aggregations.py defines. That module also handles all other values.
+# engine/mapreduce/aggregations.py defines. That module also handles the values that no accumulator
+# can take.
 
 cdef enum:
     NO_FOLD, FOLD_SUM, FOLD_COUNT, FOLD_MEAN, FOLD_LARGEST, FOLD_SMALLEST, FOLD_DISTINCT
-    FOLD_COST = 40 + PAIR_COST + 32  # an accumulator, and the pair that it becomes
-    ITEM_COST_FACTOR = 5             # the same for the items of a heap
+    FOLD_COST = 40 + PAIR_COST + 32  # bytes of an accumulator and of the pair that it becomes
+    # factor on a heap's bytes, to cover the pairs that its items become
+    ITEM_COST_FACTOR = 5
     QUEUE_PAIRS = 32
 
 cdef enum:
@@ -32,7 +35,7 @@ cdef class Folds:
     """Accumulators of the keys of one `Pairs`."""
 
     cdef fold_array array
-    cdef key_index seen       # of FOLD_DISTINCT: the number of a key, and then a value
+    cdef key_index seen       # for FOLD_DISTINCT: each (key number, value) that is in the log
     cdef groups_bytes scratch
     cdef int kind
     cdef size_t most
@@ -41,7 +44,7 @@ cdef class Folds:
     cdef object partial
     cdef bint has_partials    # the log may have values that `combine` can join
     cdef QueuedPair queue[QUEUE_PAIRS]
-    cdef list queued_keys     # which own the bytes of `queue`
+    cdef list queued_keys     # keeps alive the keys that `queue` points to
     cdef size_t queued
 
     def __cinit__(self, aggregation):
@@ -64,7 +67,7 @@ cdef class Folds:
         return FOLD_COST * self.array.count + KEY_COST * self.seen.count + self.seen.used
 
     cdef inline bint takes(self, value, Number *number) noexcept:
-        """Return whether an accumulator takes a value, and convert it."""
+        """Return whether an accumulator can take `value`. If so, convert it into `number`."""
         cdef int overflow
         if value is None or self.kind == FOLD_COUNT:
             number.kind = NO_NUMBER
@@ -91,9 +94,10 @@ cdef class Folds:
     cdef inline int enqueue(
         self, Pairs held, owner, const uint8_t *key, size_t size, const Number *number
     ) except -1:
-        """Add a pair with the next ones, so that their cache misses overlap.
+        """Queue a pair for its accumulator. Pairs are added in batches, so that their cache misses
+        overlap.
 
-        `owner` is the object that has the bytes of the key.
+        `owner` is the object that holds the bytes of the key.
         """
         cdef QueuedPair *pair = self.queue + self.queued
         pair.key, pair.size, pair.number = key, size, number[0]
@@ -105,7 +109,7 @@ cdef class Folds:
         return 0
 
     cdef int flush(self, Pairs held) except -1:
-        """Add the pairs of the queue."""
+        """Add the queued pairs to their accumulators, and empty the queue."""
         cdef uint32_t keys[QUEUE_PAIRS]
         cdef size_t at, count = self.queued
         self.queued = 0
@@ -143,7 +147,8 @@ cdef class Folds:
         return 0
 
     cdef int log(self, Pairs held, uint32_t number, value, int64_t cost) except -1:
-        """Add a partial result to the log, but each distinct one only once."""
+        """Append a partial result to the log, for the key with this `number`. With FOLD_DISTINCT,
+        skip a value that the key already has."""
         cdef size_t before = self.seen.count
         self.of(held, number).is_logged = True
         if self.kind != FOLD_DISTINCT:
@@ -165,7 +170,7 @@ cdef class Folds:
     cdef int settle(self, Pairs held) except -1:
         """Move the accumulators to the log, so that each key has a value there."""
         cdef size_t number
-        cdef int64_t used = held.used  # which has counted these values already
+        cdef int64_t used = held.used  # restored below, since it already includes these values
         for number in range(self.array.count):
             if self.array.folds[number].count:
                 self.take_out(held, number)

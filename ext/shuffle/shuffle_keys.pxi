@@ -6,12 +6,13 @@
 #   tuple    item after item, each beginning with a tag. None, bytes, str, tuples and integers of
 #            64 bits have the layout of FoundationDB's tuple layer (design/tuple.md there):
 #              None 00 (inside a tuple: 00 FF) · bytes 01 … 00 · str 02 … 00 · tuple 05 … 00
-#              int 14 - n, or 14 + n, then n bytes: big-endian, of a negative one the complement
-#              larger int 0B or 1D, n in 4 bytes, n bytes; of a negative one their complements
+#              int: 14 + n, then n bytes, big-endian; if negative, 14 - n and their complement
+#              larger int: 1D, n in 4 bytes, then n bytes; if negative, 0B and their complement
 #              float: its floor as an int, FE, its 8 bytes in order · -inf 0A · inf 1E · nan 1F
 #              Decimal: its floor as an int, FD, the digits of the rest, 00
 #              False 26 · True 27 · 28 to 2F … 00: the parts of engine/kernels/shuffle_keys.py
-#            A byte 00 inside bytes or str is 00 FF, so an end, which no FF follows, comes first.
+#            A byte 00 inside bytes or str is written as 00 FF. No FF follows the final 00, so a
+#            string sorts before all longer ones that begin with it.
 #   any      a str as text; another key as FF, which UTF-8 never has, and then as one item
 #
 # Items of different types have the order of their tags, so ints and floats are in numeric order.
@@ -58,7 +59,7 @@ cdef int codec_number(codec) except -1:
 
 
 cdef str shown(value):
-    """A value in a message: its repr, if that is not long."""
+    """Return the repr of a value for an error message, cut to 80 characters."""
     text = repr(value)
     return text if len(text) <= 80 else text[:77] + "..."
 
@@ -226,7 +227,8 @@ cdef int append_tuple(groups_bytes *out, items, int depth) except -1:
 
 
 cdef const uint8_t *escaped_end(const uint8_t *at, const uint8_t *end) except NULL:
-    """The zero that ends an escaped string."""
+    """Return the position of the zero byte that ends an escaped string, in which 00 FF is a
+    zero."""
     cdef const uint8_t *zero
     while True:
         zero = <const uint8_t *>memchr(at, 0, end - at)
@@ -263,7 +265,8 @@ cdef object decode_large_integer(const uint8_t **at, const uint8_t *end, bint ne
 
 
 cdef object decode_number(const uint8_t **at, const uint8_t *end, int tag):
-    """Return an int, or the float or Decimal whose floor it is."""
+    """Decode the number that begins with the integer tag `tag`. It is an int, unless MARK_FLOAT or
+    MARK_DECIMAL follows: then the integer was the floor of a float or a Decimal."""
     cdef uint64_t bits
     cdef double number
     if tag == TAG_LARGE_NEGATIVE or tag == TAG_LARGE_POSITIVE:
@@ -349,7 +352,8 @@ cdef object decoded(int codec, const uint8_t *data, size_t size):
 
 
 cdef const uint8_t *key_bytes(int codec, key, groups_bytes *out, size_t *size) except NULL:
-    """Return the encoding of a key, which is in the key or in `out`. Raises KeyTypeError."""
+    """Encode a key: return a pointer to the bytes, and set `size`. The bytes belong either to the
+    key object or to the buffer `out`. Raises KeyTypeError."""
     cdef uint8_t data[8]
     if codec in (TEXT, ANY) and isinstance(key, str):
         return key_text(key, size)
@@ -395,7 +399,7 @@ def sort_key(key):
 
 
 def decode_key(codec, data):
-    """The key whose encoding is `data`."""
+    """Return the key whose encoding is `data`."""
     cdef bytes exact = bytes(data)
     return decoded(
         codec_number(codec), <const uint8_t *>PyBytes_AS_STRING(exact), PyBytes_GET_SIZE(exact))

@@ -2,14 +2,19 @@
 
 cdef enum:
     # Estimates of bytes, for 64-bit CPython 3.11 to 3.13, checked against tracemalloc by a test.
-    KEY_COST = 48 + 10 + 36  # slots of an index that may just have grown; its end; item to sort
-    PAIR_COST = 5 + 9 + 8    # number and value in the log, with their share of growing; grouped
+    #
+    # Per key: its slots in an index that has just grown, its end offset, and its `index_item` for
+    # sorting.
+    KEY_COST = 48 + 10 + 36
+    # Per pair: its key number and its value in the log, both with room for growth, and a pointer to
+    # the value once the log is grouped by key.
+    PAIR_COST = 5 + 9 + 8
     PACKED_COST = 80         # a Packed and its bytes object
-    # A value with so many references (a constant, a document's name) existed before or is already
-    # counted; a new one has two or three.
+    # A value with this many references, such as a constant or a document's name, costs no memory:
+    # it existed before, or is already counted. A new value has two or three references.
     SHARED_COUNT = 8
 
-    # Words of a progress page; engine/mapreduce/progress.py.
+    # Indexes of the 64-bit words of a progress page, which engine/mapreduce/progress.py describes.
     PAGE_BEAT = 0
     PAGE_RECORD = 4
     PAGE_KEYS = 7
@@ -41,7 +46,7 @@ cdef object new_packer(Py_ssize_t buffer_bytes):
 
 
 def _to_packable(value):
-    """Return a value whose exact type msgpack lacks in a form that it can encode."""
+    """Convert a value whose exact type msgpack does not know to one that it can encode."""
     if isinstance(value, (tuple, list)):
         return list(value)
     if isinstance(value, dict):
@@ -70,7 +75,7 @@ cdef object unpack(bytes data):
 @cython.final
 @cython.no_gc
 cdef class Page:
-    """A worker's progress page, or nowhere."""
+    """Writer of a worker's progress page. If `page` is None, it writes to a private dummy."""
 
     cdef Py_buffer view
     cdef uint64_t *words
@@ -90,14 +95,15 @@ cdef class Page:
             PyBuffer_Release(&self.view)
 
     cdef void begin(self, Py_ssize_t record, Py_ssize_t keys) noexcept:
-        """Show that user code is called with a record."""
+        """Note on the page that user code is about to be called with this record."""
         self.words[PAGE_KEYS] = keys
         self.enter(record + 1)
 
     cdef void begin_key(
         self, uint64_t number, int codec, const uint8_t *key, size_t size
     ) noexcept:
-        """Show that user code is called with a key, the `number`-th, and how the key begins."""
+        """Note on the page that user code is about to be called with the `number`-th key, and copy
+        the first bytes of that key there."""
         cdef uint8_t *room = <uint8_t *>(self.words + PAGE_KEY)
         self.words[PAGE_KEY_SIZE] = size << 8 | <size_t>(codec + 1)
         memcpy(room, key, min(size, <size_t>PAGE_KEY_BYTES))
@@ -117,11 +123,13 @@ cdef class Page:
 
 
 cdef object pairs_of(result):
-    """An iterator over what map or combine returned; TypeError if that cannot be pairs."""
+    """Return an iterator over the result of map, combine or reduce. Raises TypeError if the result
+    cannot be a series of pairs."""
     if result is None:
         raise TypeError(
             "it returned None, not pairs: is a `yield` missing? Write `yield key, value`")
-    # Two items of which the first is no pair: a pair that should have been yielded.
+    # A tuple of two items whose first is not a pair: the function returned a pair instead of
+    # yielding it.
     if PyTuple_CheckExact(result) and len(result) == 2 and not is_pair(result[0]):
         raise TypeError(f"it returned {shown(result)}; write `yield key, value` instead")
     try:
@@ -144,7 +152,8 @@ cdef int check_pair(item) except -1:
 
 
 cdef inline str text_of(value):
-    """Return the text of a value in a line. NumPy would round, wrap and shorten its arrays."""
+    """Format a value for a line of output. NumPy arrays are converted first, since NumPy would
+    round, wrap and shorten them."""
     if type(value) is str or type(value) is int or type(value) is float:
         return f"{value}"
     if not hasattr(value, "ndim"):
@@ -155,7 +164,8 @@ cdef inline str text_of(value):
 
 
 cdef object line_of(iterator):
-    """The line at which a generator stands; 0 for any other iterator, or when it has ended."""
+    """Return the source line at which a generator is paused, or 0 if it has ended or is another
+    kind of iterator."""
     frame = getattr(iterator, "gi_frame", None)
     return 0 if frame is None else frame.f_lineno
 

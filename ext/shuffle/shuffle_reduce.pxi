@@ -55,7 +55,8 @@ cdef class ReduceLoop:
                 self.check()  # the job's code may have caught the exception of a damaged run
 
     cdef int write_sum(self, int64_t total) except -1:
-        """Add the row of the reader's key; that of a text needs no other object."""
+        """Add the output row for the reader's current key and its sum. For a text key in the
+        default format, the row is built from the key's bytes, without an object for the key."""
         cdef GroupReader reader = self.reader
         cdef groups_bytes *key = &reader.key
         cdef bint is_text = reader.codec == TEXT or (
@@ -77,7 +78,8 @@ cdef class ReduceLoop:
         self.method, self.result = "reduce", None
         self.result = self.reduce(key, values)
         for pair in pairs_of(self.result):
-            if isinstance(pair, (str, bytes)):  # two characters can be unpacked too
+            # a string of two characters would unpack like a pair
+            if isinstance(pair, (str, bytes)):
                 check_pair(pair)
             if type(values) is LargeGroup and is_pair(pair) and type(pair[1]) is LargeGroup:
                 pair = pair[0], list(pair[1])

@@ -16,11 +16,11 @@ cdef class MapLoop:
 
     @property
     def full(self):
-        """Return whether the rows should be taken."""
+        """Return whether enough rows have accumulated that the caller should `take` them."""
         return self.characters >= CHARACTERS_PER_WRITE
 
     def take(self):
-        """Return the rows, and begin new ones."""
+        """Return the rows collected so far, and begin a new list."""
         rows, self.rows, self.characters = self.rows, [], 0
         return rows
 
@@ -28,7 +28,8 @@ cdef class MapLoop:
         self, map_function, str document, records, Py_ssize_t first=0, page=None, atomic=True,
         Py_ssize_t base=0,
     ):
-        """Add the rows of records[first:] until there are many; return the next index."""
+        """Map records[first:] and collect their rows, until `full` is true or the records end.
+        Returns the index of the first record that was not mapped."""
         cdef Page words = Page(page)
         cdef Py_ssize_t index = first, count = len(records), complete = 0
         iterator = None

@@ -28,7 +28,11 @@ cdef extern from "shuffle_folds.h" nogil:
 
 
 cdef list exact_parts(fold *one):
-    """Return one or more numbers with the exact sum of an accumulator; floats if it has any."""
+    """Return one or more numbers that add up to the exact sum of an accumulator.
+
+    If only ints were added, that is one int. Otherwise they are floats, and the accumulator's sum
+    is left at zero.
+    """
     if not one.has_float:
         return [(<object>fold_high(one) << 64) + fold_low(one)]
     cdef list parts = [fold_take_float(one)]

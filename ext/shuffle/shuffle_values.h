@@ -1,10 +1,10 @@
-/* Values of Python jobs to msgpack and back, for the types that are nearly all there are.
+/* Fast msgpack encoding and decoding for the most common types of values in Python jobs.
  *
- * msgpack's own Packer and Unpacker cost a call and an object for every record; here a str is a
- * copy of its UTF-8. What is not str, bytes, int, float, bool, None, or lists and tuples of these, is
- * left to msgpack: `GROUPS_OTHER`; dicts of these are written here, and read by msgpack. Arrays are
- * read as tuples. Needs the GIL, except `groups_room`.
- */
+ * The Packer and Unpacker of the msgpack package cost a call and an object for every record. This
+ * code handles str, bytes, int, float, bool, None, and lists and tuples of these. It also encodes
+ * dicts, but does not decode them. For anything else it returns `GROUPS_OTHER`, and the caller uses
+ * the package. Arrays are decoded as tuples. The functions need the GIL, except those that only use
+ * `groups_bytes`. */
 #ifndef ENGINE_SHUFFLE_VALUES_H
 #define ENGINE_SHUFFLE_VALUES_H
 #include <Python.h>
@@ -36,14 +36,15 @@ static __attribute__((noinline)) uint8_t *groups_grow(groups_bytes *out, size_t 
     return bytes + out->used;
 }
 
-/* At least `size` writable bytes behind what is used; NULL when there is no memory. */
+/* Return room for at least `size` bytes after the used ones, or NULL if there is no memory. */
 static inline uint8_t *groups_room(groups_bytes *out, size_t size) {
     if (__builtin_expect(out->capacity - out->used < size || !out->bytes, 0))
         return groups_grow(out, size);
     return out->bytes + out->used;
 }
 
-/* GCC may otherwise leave it a call, which slows the writing of sections. */
+/* Append bytes; return -1 if there is no memory. Inlining is forced because GCC may otherwise emit
+ * a call, which slows the writing of sections. */
 static inline __attribute__((always_inline)) int
 groups_append(groups_bytes *out, const void *from, size_t size) {
     uint8_t *room = groups_room(out, size);
@@ -75,7 +76,8 @@ static inline uint64_t groups_load(const uint8_t *at, int size) {
 
 /* --- writing ------------------------------------------------------------------------------------ */
 
-/* The UTF-8 of a str, NULL with an exception for a lone surrogate. Cached in the str if not ASCII. */
+/* Return the UTF-8 of a str, or NULL with an exception if it has a lone surrogate. The bytes belong
+ * to the str, which caches them if it is not ASCII. */
 static inline const uint8_t *groups_utf8(PyObject *text, size_t *size) {
     Py_ssize_t length;
     if (PyUnicode_IS_COMPACT_ASCII(text)) {
@@ -87,8 +89,9 @@ static inline const uint8_t *groups_utf8(PyObject *text, size_t *size) {
     return (const uint8_t *)utf8;
 }
 
-/* Bytes that a value of a table takes besides its place in a list, or -1 if it is none of the types
- * that a table keeps as they are. -2 with an exception for text that has no UTF-8. */
+/* Estimate the bytes of memory that a value takes, apart from the pointer to it. Returns -1 if the
+ * table of pairs cannot keep the value as it is, and must encode it. Returns -2 with an exception
+ * for a str that has no UTF-8. */
 static inline Py_ssize_t groups_cost(PyObject *value) {
     size_t size;
     if (PyUnicode_CheckExact(value)) {
@@ -227,8 +230,8 @@ static int groups_put(groups_bytes *out, PyObject *value, int depth) {
 
 /* --- reading ------------------------------------------------------------------------------------ */
 
-/* Short ASCII strings met lately: values repeat (names of documents do), and a str that is shared
- * costs no allocation and hashes once. */
+/* Cache of recently decoded short ASCII strings. Values such as names of documents repeat, and a
+ * shared str needs no allocation and is hashed only once. */
 #define GROUPS_CACHE_SLOTS 256
 #define GROUPS_CACHE_TEXT_MAX 64
 
@@ -257,7 +260,7 @@ static inline int groups_is_ascii(const uint8_t *from, size_t size) {
     return (high & 0x8080808080808080u) == 0;
 }
 
-/* A new str of verified UTF-8. */
+/* Return a new str for UTF-8 bytes, or NULL with an exception. */
 static inline PyObject *groups_text(const uint8_t *from, size_t size) {
     if (!groups_is_ascii(from, size))
         return PyUnicode_DecodeUTF8((const char *)from, (Py_ssize_t)size, NULL);
@@ -288,7 +291,8 @@ static inline PyObject *groups_shared_text(groups_cache *cache, const uint8_t *f
     return text;
 }
 
-/* A length of `size` bytes and as many bytes behind it; NULL if they are not there. */
+/* Read a length field of `size` bytes into `*length`, then consume that many bytes and return them.
+ * If `size` is 0, the caller has set `*length`. Returns NULL if the input is too short. */
 static inline const uint8_t *groups_take(groups_reading *from, int size, size_t *length) {
     if (from->end - from->at < size)
         return NULL;
@@ -334,8 +338,9 @@ static inline PyObject *groups_get_number(groups_reading *from, int code) {
     return PyLong_FromLongLong((int64_t)(bits << unused) >> unused);
 }
 
-/* The next value, a new reference; NULL with an exception, or without one for anything that is left
- * to msgpack, damage included. */
+/* Decode the next value, and return a new reference. Returns NULL with an exception after an error.
+ * Returns NULL without one if the msgpack package must decode the value, which includes damaged
+ * data. */
 static PyObject *groups_get(groups_reading *from, int depth) {
     if (from->at >= from->end)
         return NULL;
@@ -374,7 +379,8 @@ static PyObject *groups_get(groups_reading *from, int depth) {
     return NULL;
 }
 
-/* Return whether a record has one value, an int of 64 bits with sign, and set `number` to it. */
+/* Return whether a record is a msgpack array of exactly one signed 64-bit int. If so, set
+ * `*number`. */
 static inline int groups_get_integer(const uint8_t *record, size_t size, int64_t *number) {
     if (size < 2 || record[0] != 0x91)
         return 0;

@@ -7,7 +7,7 @@ from libc.math cimport floor
 from libc.string cimport memcpy, strlen
 
 cdef enum:
-    OVERHEAD_MAX = 40  # bytes of an item beside those of a string
+    OVERHEAD_MAX = 40  # most bytes that an encoded item takes, not counting a string's content
 
 
 cdef char *_put_digits(char *at, unsigned long long number) noexcept:
@@ -32,7 +32,7 @@ cdef char *_put_score(char *at, double score, bint resp3) except NULL:
     cdef char digits[OVERHEAD_MAX]
     cdef char *text
     cdef size_t size
-    if 0 < score < 1e17 and score == floor(score):  # times and counts, many times faster
+    if 0 < score < 1e17 and score == floor(score):  # whole numbers format much faster this way
         size = _put_digits(digits, <unsigned long long> score) - digits
     else:
         text = PyOS_double_to_string(score, b"g", 17, 0, NULL)
@@ -46,7 +46,8 @@ cdef char *_put_score(char *at, double score, bint resp3) except NULL:
 
 
 cdef Py_ssize_t _size_max(items, bint may_nest) except -2:
-    """Return a bound of the encoded size, or -1 if an item is of another type."""
+    """Return an upper bound of the encoded size of `items`. Returns -1 unless each item is bytes, a
+    float or, with `may_nest`, a tuple of these."""
     cdef Py_ssize_t size = 0, inner
     for item in items:
         size += OVERHEAD_MAX

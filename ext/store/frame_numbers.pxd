@@ -1,4 +1,4 @@
-"""Numbers of request frames, which `engine.kv.sharding` documents: inline C for kernels."""
+"""Inline C that reads the shard from a request frame's number; see `engine.kv.sharding`."""
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport uint8_t, uint64_t
@@ -10,7 +10,7 @@ cdef enum:
 
 
 cdef inline int frame_shard(bytes frame) noexcept:
-    """Return the shard that the number of a frame names, or -1."""
+    """Return the shard in a frame's number, or -1 if it names none or the frame is malformed."""
     cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(frame)
     cdef const uint8_t *end = at + PyBytes_GET_SIZE(frame)
     cdef uint64_t count = 0, number = 0

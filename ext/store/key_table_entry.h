@@ -21,7 +21,8 @@ typedef struct {
 #define TABLE_KEY_MAX (((size_t)1 << 24) - 1)
 #define TABLE_RECORD_MAX ((size_t)1 << 31)
 #define TABLE_SPARE_MAX ((size_t)255)
-/* For a function that only prefetches: GCC removes its calls unless it has inlined them. */
+/* Declares a function that only prefetches. It must be inlined: GCC sees no effect in such a
+ * function, and would remove the calls to it. */
 #define TABLE_PREFETCHER static inline __attribute__((always_inline)) void
 
 static inline const uint8_t *table_key(const table_entry *entry) { return entry->bytes; }

@@ -22,7 +22,8 @@ typedef struct {
     size_t deepest;           /* number of segments with the depth of the directory */
     uint32_t depth;
     uint64_t secret[2];
-    int is_loading; /* many keys follow, so segments get their maximum size at once and keep it */
+    /* A bulk load is running, so segments get their maximum size at once, and keep it. */
+    int is_loading;
 } table_places;
 
 enum {
@@ -99,8 +100,8 @@ static inline void table_places_end(table_places *places) {
     places->segments = NULL;
 }
 
-/* Begin to fetch the first bytes of the entry that probably has this hash. Called for several keys
- * before they are looked up, it lets their waits for memory overlap. */
+/* Prefetch the first `size` bytes or so of the entry that probably has this hash. Call it for
+ * several keys before looking them up, so that their cache misses overlap. */
 TABLE_PREFETCHER table_prefetch(const table_places *places, uint64_t hash, size_t size) {
     const table_segment *segment = places->segments[table_segment_at(places, hash)];
     size_t at = table_home(segment, hash);
@@ -112,8 +113,9 @@ TABLE_PREFETCHER table_prefetch(const table_places *places, uint64_t hash, size_
         }
 }
 
-/* The same for many keys of a table that exceeds the caches, in stages, since each of the three
- * addresses depends on the memory at the one before. */
+/* Prefetch the entries of `count` hashes, in a table that is too large for the CPU's caches. This
+ * takes three passes (segments, slots, entries), since each address is read from the memory that
+ * the previous pass has fetched. */
 TABLE_PREFETCHER
 table_prefetch_all(const table_places *places, const uint64_t *hashes, size_t count, size_t size) {
     for (size_t n = 0; n < count; n++)
@@ -125,7 +127,8 @@ table_prefetch_all(const table_places *places, const uint64_t *hashes, size_t co
     for (size_t n = 0; n < count; n++) table_prefetch(places, hashes[n], size);
 }
 
-/* Begin to fetch the head of the segment of one hash, and the home slot of an earlier one. */
+/* Prefetch in two stages for a loop over many hashes: the segment header for `later`, and the home
+ * slot for `hash`, which was the `later` of an earlier call. */
 TABLE_PREFETCHER table_prefetch_slots(const table_places *places, uint64_t later, uint64_t hash) {
     const table_segment *segment = places->segments[table_segment_at(places, hash)];
     __builtin_prefetch(places->segments[table_segment_at(places, later)]);
@@ -173,7 +176,8 @@ static inline int table_deepen(table_places *places) {
     return 0;
 }
 
-/* Split a segment by the next bit of the hashes. They are computed again, since tags lack that bit. */
+/* Split a segment by the next bit of its keys' hashes. The keys are hashed again, since the tags in
+ * the slots lack that bit. */
 static inline int table_split(table_places *places, uint64_t hash) {
     table_segment *old = places->segments[table_segment_at(places, hash)], *halves[2];
     if (old->depth == places->depth && table_deepen(places)) return -1;
@@ -260,7 +264,7 @@ static inline void table_unplace(table_places *places, uint64_t hash, uint64_t *
         at = at + 1 == capacity ? 0 : at + 1;
         if (!segment->slots[at]) break;
         size_t home = table_home(segment, segment->slots[at]);
-        /* It may move back unless its home position lies between the free slot and this one. */
+        /* This slot may move to the free one, unless its home position lies between the two. */
         if (table_way(home, at, capacity) >= table_way(free, at, capacity)) {
             segment->slots[free] = segment->slots[at];
             free = at;

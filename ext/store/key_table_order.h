@@ -71,7 +71,7 @@ static inline table_spot table_seek(const table_order *order, const uint8_t *key
     return spot;
 }
 
-/* Return the number of entries from one spot to another, or 0 if that one comes first. */
+/* Return the number of entries from `first` up to `last`, or 0 if `last` comes before `first`. */
 static inline size_t table_distance(const table_order *order, table_spot first, table_spot last) {
     if (last.leaf < first.leaf) return 0;
     size_t position = last.at;
@@ -101,7 +101,7 @@ static inline table_entry *table_next(const table_order *order, table_spot *spot
     return spot->leaf < order->count ? order->leaves[spot->leaf]->entries[spot->at++] : NULL;
 }
 
-/* Begin to fetch an entry that a scan will reach soon, assuming that it has the size of `similar`. */
+/* Prefetch the entry that is 8 after `spot`, for a scan. Its size is guessed from `similar`. */
 TABLE_PREFETCHER
 table_prefetch_ahead(const table_order *order, table_spot spot, const table_entry *similar) {
     size_t at = spot.at + 8, size = table_bytes(similar->key_size, similar->record_size);

@@ -34,15 +34,15 @@ cdef enum:
     HEAD = 24     # bytes of a record's header: create, mod, version
     ROW = 16      # bytes of a session row's header: last sequence, time of last use
     SESSION = 16
-    LEASE = 8     # further bytes of a record that has a lease
-    LEASE_OVERHEAD = 400  # bytes that the first one of a key counts for
+    LEASE = 8     # additional bytes in the header of a record that has a lease
+    LEASE_OVERHEAD = 400  # bytes of memory that a new lease counts for; see engine.kv.state.usage
     PUT = 2
     PUT_TTL = 17
     PUT_EVENT = 1
     ANSWER = 32   # maximum bytes of a packed response
     REQUESTS_MAX = 1024
     LARGE_TABLE = 1 << 16  # keys
-    AHEAD = 8     # events that are fetched from memory before they are dropped
+    AHEAD = 8     # how far `discard_events` prefetches ahead, in events
 
 cdef struct Request:
     uint64_t sequence
@@ -54,7 +54,8 @@ cdef struct Request:
     uint64_t hash  # of the key
 
 
-# Greatest version of a string without a lease: the highest byte has the kind and the lease flag.
+# Greatest version of a string without a lease. The highest byte of the version field holds the kind
+# of the value and the flag LEASED.
 cdef uint64_t VERSION_MAX = (<uint64_t> 1 << 56) - 1
 cdef uint64_t LEASED = <uint64_t> 1 << 63
 cdef uint64_t TTL_MS_MAX = <uint64_t> 10 * 365 * 86_400_000
@@ -134,7 +135,10 @@ cdef int _parse_frame(
 
 
 cdef int _prefetch_keys(list frames, key_table *table, Request *requests) except -1:
-    """Begin to fetch the first keys of all frames, each of which may have only one or two."""
+    """Prefetch the table entries of the first REQUESTS_MAX keys in `frames`.
+
+    A single frame may have only one or two keys, which is too few to overlap their cache misses.
+    """
     cdef uint64_t hashes[REQUESTS_MAX]
     cdef uint64_t number = 0
     cdef size_t total = 0, size = 0
@@ -157,8 +161,8 @@ cdef bint _can_execute(
 ) except -1:
     """Return whether all requests of the frame can be executed, and list their sessions.
 
-    This is checked before the first one is executed. Keys that are written twice are counted twice,
-    which never underestimates the growth.
+    The caller checks this before it executes the first request. A key that is written twice counts
+    twice against `capacity`, so the growth is never underestimated.
     """
     cdef Request *request
     cdef PyObject *found
@@ -300,7 +304,7 @@ def execute_puts(
             if request.ttl:
                 lease, bytes_max = leases.greatest_id, bytes_max - LEASE_ROW
             event = revision, PUT_EVENT, key, record
-            PyObject_GC_UnTrack(<void *> event)  # the collector would find that it has no cycle
+            PyObject_GC_UnTrack(<void *> event)  # it has no cycle, so spare the collector the check
             events.append(event)
             event_bytes += <int64_t> request.key_size + PyBytes_GET_SIZE(record)
             size = _answer(packed, revision, version, lease)

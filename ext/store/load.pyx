@@ -1,6 +1,7 @@
 """Inner loops of the load generator: clients and their latencies, requests and responses.
 
-`engine.kv.commands` documents the store's frames, and https://rfc.zeromq.org/spec/37 ZMTP.
+`engine.kv.commands` documents the store's frames, and https://rfc.zeromq.org/spec/37 documents
+ZMTP, the wire protocol of ZeroMQ.
 """
 
 cimport cython
@@ -21,7 +22,7 @@ cdef extern from *:
 
 cdef enum:
     KEY_DIGITS = 12
-    FINE_BITS = 7       # a power of two of nanoseconds has 128 buckets
+    FINE_BITS = 7       # a histogram has 128 buckets for each doubling of the latency
     BUCKETS = (64 - FINE_BITS) << FINE_BITS
     WRITE = 0
     READ = 1
@@ -31,7 +32,7 @@ cdef enum:
     COUNTER_BITS = 48
     FRAME_BYTES = 1 << 19
     FRAME_REQUESTS = 256
-    CLIENT_BITS = 24    # of the counter in a frame's number: its first client
+    CLIENT_BITS = 24    # the low bits of the counter in a frame's number hold its first client
     ENVELOPE = 28
     CLIENT_RESPONSE = 161
     CLIENT_REQUESTS = 179
@@ -49,12 +50,12 @@ cdef inline const uint8_t *_bytes(bytes data) noexcept:
 
 
 cdef struct Client:
-    int64_t since   # start of its operation, or the end of the last one while it is idle
+    int64_t since   # when its operation began; while it is idle, when the last one ended
     int64_t key
-    int mode        # of its request; that of an operation is that of its last request
+    int mode        # READ or WRITE; a read followed by a write is recorded as a write
     bint will_write
-    int next        # in the queue of the idle clients, or in that of its Redis connection
-    int replies     # number of replies of Redis that it waits for
+    int next        # next client in the idle queue, or in the queue of its Redis connection
+    int replies     # number of Redis replies that the client still waits for
 
 
 cdef struct Queue:
@@ -166,7 +167,7 @@ cdef class Clients:
         return low
 
     cdef int64_t _planned(self, int64_t now) noexcept:
-        """Return the start of the next operation, or -1 if there is none."""
+        """Return when the next operation is due to start, or -1 if the load is over."""
         cdef double offset = now - self.begin
         if self.rate:
             offset = (self.started + self.unsent) * 1e9 / self.rate
@@ -236,7 +237,8 @@ cdef class Clients:
         return reads, writes, _counts_by_bound(&self.delays)
 
     cdef const uint8_t *_key(self, Client *client) noexcept:
-        """Return the key of a client, as long as `name`; it is valid until the next call."""
+        """Return the key of a client's request, which has `len(self.name)` bytes. It is valid until
+        the next call."""
         cdef uint8_t *name = self.name
         cdef uint64_t rest = client.key
         cdef Py_ssize_t at, size = len(self.name)
@@ -254,15 +256,15 @@ cdef class Clients:
 
 cdef struct Request:
     int route
-    int next          # client in the same queue or frame
-    int length        # of the frame in flight that begins with this request; 0 if there is none
-    uint64_t number   # of that frame
+    int next          # the next client in the same queue or frame
+    int length        # requests of the frame in flight that begins with this one, or else 0
+    uint64_t number   # number of the frame in flight that begins with this request
     int64_t sent_at
 
 
 cdef struct Queues:
     Queue *by_name
-    int *used         # names of the queues that are not empty
+    int *used         # indexes in `by_name` of the queues that are not empty
     int used_count
 
 
@@ -298,9 +300,9 @@ cdef class StoreFrames:
     cdef object new_session
     cdef list idle_sessions
     cdef Request *requests  # by client
-    cdef list sessions      # by client: that of its last write
+    cdef list sessions      # by client: the session of its last write
     cdef Queues by_connection, by_route
-    cdef int64_t sent_since  # no frame in flight is older
+    cdef int64_t sent_since  # every frame in flight was sent at this time or later
     cdef Buffer buffer
     cdef readonly list routes
 
@@ -365,7 +367,8 @@ cdef class StoreFrames:
     cdef int _pack_connection(
         self, Clients clients, int index, int64_t now, list messages
     ) except -1:
-        """Append the messages for the connections with this index, one to each leader."""
+        """Pack the queued requests of connection number `index` into frames, and append them to
+        `messages`. The frames for the same leader and mode share a message, up to a size limit."""
         cdef int limit = FRAME_BYTES // (len(clients.name) + len(self.value) + 64)
         cdef Queue queue = self.by_connection.by_name[index]
         cdef tuple open_messages = ({}, {})  # by mode and connection: [requests, frames]
@@ -390,7 +393,7 @@ cdef class StoreFrames:
         return 0
 
     cdef bytes _frame(self, Clients clients, Queue *queue, int count, int64_t now):
-        """Take requests from a queue, and return their frame."""
+        """Remove `count` requests from a queue, and return their frame, marked as in flight."""
         cdef Request *first = &self.requests[queue.first]
         cdef Py_ssize_t size = len(clients.name), shard = first.route >> 1
         cdef size_t value_size = 0 if first.route & 1 else len(self.value)
@@ -442,8 +445,8 @@ cdef class StoreFrames:
         return all_succeeded
 
     cdef int _answered_client(self, bytes frame) except -2:
-        """Return the first client of the frame in flight that has these answers, or -1 unless all
-        of them are OK."""
+        """Find the request frame in flight that the response `frame` answers, and return its first
+        client. Returns -1 if there is no such frame, or if any response is not OK."""
         cdef const uint8_t *end = _bytes(frame) + len(frame)
         cdef const uint8_t *code
         cdef uint64_t count = 0, number = 0, fields = 0, _
@@ -482,7 +485,8 @@ cdef class StoreFrames:
 
 
 cdef bytes _wrap_request(Buffer *buffer, bytes header, uint8_t mode, list frames):
-    """Return a `ClientRequest`, or for several frames `ClientRequests`, as a message of ZMTP."""
+    """Wrap one frame in a `ClientRequest`, or several in a `ClientRequests`, and return that as a
+    ZMTP message."""
     cdef size_t size = 9 + ENVELOPE + 8
     cdef bytes frame
     for frame in frames:

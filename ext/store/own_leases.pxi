@@ -1,11 +1,12 @@
-# Leases of the keys that puts with a ttl write. This changes the tables of `LeaseTable` and
-# `RowTable` as their methods do, and leaves the rare cases to those methods.
+# Fast path for a key's *own lease*: the lease that a put with a ttl creates just for that key. This
+# code changes the tables of the Python classes `LeaseTable` and `RowTable` directly, exactly as
+# their methods would. For rare cases it calls those methods.
 
 cdef enum:
     TTL_BITS = 40
     MILLISECOND = 1_000_000
-    PLACE = 16     # bytes of a key in the order of the deadlines: deadline, lease
-    LEASE_ROW = 9  # bytes of the row that marks a key's own lease: "L", lease
+    PLACE = 16     # bytes of a key in `LeaseTable._order`: deadline, lease id
+    LEASE_ROW = 9  # bytes of the key that marks an own lease in `RowTable`: "L", lease id
 
 cdef uint64_t ALL_SHARDS_LEASE = <uint64_t> 1 << 52
 
@@ -26,15 +27,15 @@ cdef int _add_empty(OrderedHashTable table, const uint8_t *key, size_t size) exc
 
 
 cdef inline bint _is_rare(bytes key, uint64_t lease) noexcept:
-    """Return whether `LeaseTable` may count a lease apart: as one for all shards, or because its
-    key begins with `DATABASE_MARK`."""
+    """Return whether a lease must be left to `LeaseTable`, which keeps separate counts for leases
+    that span all shards, and for keys that begin with `DATABASE_MARK`."""
     return lease >= ALL_SHARDS_LEASE or <uint8_t> PyBytes_AS_STRING(key)[0] == 0xFF
 
 
 @cython.final
 cdef class OwnLeases:
-    """Leases of a `StoreState`. Call `prepare` before the first change, and `flush` after the
-    last."""
+    """Grants and removes the leases of puts with a ttl, in the tables of a `StoreState`. Call
+    `prepare` before the first change, and `flush` after the last."""
 
     cdef object state, leases, row_table
     cdef dict rows, keys, released
@@ -42,7 +43,7 @@ cdef class OwnLeases:
     cdef bint has_expired_keys, has_snapshots
     cdef uint64_t time, id_step, id_residue, greatest_id
     cdef int64_t added_keys
-    cdef uint64_t ttl  # the last one; `row` is that of its leases
+    cdef uint64_t ttl  # of the last lease granted; leases with the same ttl share `row`
     cdef object row
 
     def __cinit__(self, state):
@@ -60,7 +61,8 @@ cdef class OwnLeases:
         return 0
 
     cdef int flush(self) except -1:
-        """Update the attributes that are derived from the tables."""
+        """Write the greatest lease id and the count of keys back to the `LeaseTable`, and reset its
+        cached first deadline."""
         if self.leases is not None:
             self.leases.greatest_id, self.leases._first = self.greatest_id, None
             self.leases._key_count += self.added_keys
@@ -72,7 +74,8 @@ cdef class OwnLeases:
         return self.has_expired_keys and self.state.is_expired(lease)
 
     cdef int leave(self, bytes key, uint64_t number) except -1:
-        """Do the same as `StoreState.leave_lease`, for a lease that has not ended."""
+        """Detach a key from the lease `number`, which has not ended, and remove that lease if it is
+        the key's own. This has the same effect as `StoreState.leave_lease`."""
         cdef uint8_t mark[LEASE_ROW]
         cdef uint8_t place[PLACE]
         cdef object row, lease = number, shift = TTL_BITS
@@ -95,7 +98,8 @@ cdef class OwnLeases:
         return 0
 
     cdef uint64_t grant(self, bytes key, uint64_t ttl) except 0:
-        """Do the same as `StoreState.grant_own_lease`, and attach the key."""
+        """Grant a lease of `ttl` milliseconds as `StoreState.grant_own_lease` does, attach the key
+        to it, and return its id."""
         cdef uint8_t mark[LEASE_ROW]
         cdef uint8_t place[PLACE]
         cdef uint64_t deadline = self.time + ttl * MILLISECOND, number = self.greatest_id + 1

@@ -1,7 +1,8 @@
-"""Batches of client request frames: split into writes and reads, packed into log entries, answered.
+"""Handle client request frames in batches: split them into writes and reads, pack them into log
+entries, and pack their responses into messages.
 
-`engine.kv.commands` documents frames and entries, and `engine.kv.messages` the messages around
-them.
+`engine.kv.commands` documents frames and entries, and `engine.kv.messages` documents the messages
+that carry frames.
 """
 
 cimport cython
@@ -25,7 +26,7 @@ cdef enum:
     TXN = 9
     FIRST_READ = 32
     BIN_HEAD = 5   # maximum bytes of a msgpack byte string's header
-    FRAMES_MAX = 1 << 20  # in one message: the codec's limit of an array
+    FRAMES_MAX = 1 << 20  # per message, which is the codec's limit for an array
 
 cdef uint64_t TIME_MAX = <uint64_t> 1 << 62
 
@@ -45,13 +46,15 @@ cdef inline const uint8_t *_operation(
     const uint8_t *at, const uint8_t *end, bint has_session, uint64_t operations, uint64_t *op,
     uint64_t *arguments
 ) noexcept:
-    """Read a request up to its op code; NULL unless that is one of the `operations`."""
+    """Parse a request up to its op code, set `op` and the number of `arguments`, and return where
+    these begin. Returns NULL if it is malformed, or if bit `op` of the mask `operations` is 0."""
     cdef uint64_t count = 0, before = 2 if has_session else 0
     cdef const uint8_t *session = NULL
     cdef size_t size = 0
     at = array(at, end, &count)
     if has_session:
-        at = integer(binary(at, end, &session, &size), end, op)  # the sequence
+        # skip the session and the sequence number
+        at = integer(binary(at, end, &session, &size), end, op)
     at = integer(at, end, op)
     if at == NULL or count <= before or op[0] > 63 or not operations >> op[0] & 1:
         return NULL
@@ -60,12 +63,13 @@ cdef inline const uint8_t *_operation(
 
 
 cdef bint _has_only(bytes frame, int mode, uint64_t operations) noexcept:
-    """Return whether a frame is certain to have only these operations, also in its transactions."""
+    """Return whether all requests of a frame, including those inside transactions, fit `mode` and
+    have op codes in the bit mask `operations`. Returns False if the frame cannot be parsed."""
     cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(frame)
     cdef const uint8_t *end = at + PyBytes_GET_SIZE(frame)
     cdef uint64_t count = 0, op = 0, arguments = 0, in_branch = 0
     cdef int _branch
-    at = integer(array(at, end, &count), end, &op)  # the number
+    at = integer(array(at, end, &count), end, &op)  # skip the frame's number
     while at != NULL and count > 1:
         at = _skip_values(at, end, arguments)  # of the previous request
         at = _operation(at, end, mode == WRITE, operations, &op, &arguments)
@@ -87,8 +91,12 @@ cdef bint _may_queue(
     link, bytes frame, uint64_t mode, Py_ssize_t frame_max, bint sharded, uint64_t operations,
     set delayed
 ) except -1:
-    """Return whether a frame needs no further look before it joins the writes or the reads.
-    `delayed` collects the links with a write that needs one, which later writes must not pass."""
+    """Return whether a frame can go straight to the queue of writes or reads.
+
+    If not, the caller's Python code must examine it first. If that is because a write has an
+    operation outside of `operations`, its link is added to `delayed`, so that later writes from
+    that link do not overtake it.
+    """
     if mode > READ or PyBytes_GET_SIZE(frame) > frame_max:
         return False
     if operations and not _has_only(frame, <int> mode, operations):
@@ -101,7 +109,7 @@ cdef bint _may_queue(
 
 
 cdef bytes _single_request(uint64_t mode, bytes frame):
-    """Return the body of a `ClientRequest`."""
+    """Encode one frame as the body of a `ClientRequest`."""
     cdef Py_ssize_t size = PyBytes_GET_SIZE(frame)
     cdef bytes body = PyBytes_FromStringAndSize(NULL, 1 + 9 + BIN_HEAD + size)
     cdef uint8_t *start = <uint8_t *> PyBytes_AS_STRING(body)
@@ -113,7 +121,8 @@ cdef bint _split_frames(
     link, bytes body, list writes, list reads, list rest, Py_ssize_t frame_max, bint sharded,
     uint64_t operations, set delayed
 ) except -1:
-    """Split the body of a `ClientRequests`; return False, without any effect, if it is not one."""
+    """Distribute the frames in the body of a `ClientRequests` to `writes`, `reads` and `rest`.
+    Returns False, without any effect, if `body` is not such a message."""
     cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(body)
     cdef const uint8_t *end = at + PyBytes_GET_SIZE(body)
     cdef const uint8_t *first

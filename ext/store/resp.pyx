@@ -1,4 +1,5 @@
-"""Redis connections: turns plain commands into store requests without creating Python objects."""
+"""Redis connections: turn simple commands on one key, such as GET and SET, into store requests
+without creating Python objects. `engine/kernels/resp.pyi` has the details."""
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.mem cimport PyMem_Free, PyMem_Realloc

@@ -19,7 +19,8 @@ cdef enum:
     NOT_BAD, LONG_LINE, LONG_MBULK, LONG_BULK, BAD_MBULK, BAD_BULK, NO_DOLLAR
     UNAUTHENTICATED_MBULK_BAD, UNAUTHENTICATED_BULK_BAD
 
-# Fast-path ("plain") commands, and CALL for other requests in a frame. Those up to APPEND write.
+# The kinds of fast-path ("plain") commands; those up to APPEND are writes. CALL stands for any
+# other request in a frame.
 cdef enum:
     SET, DEL, SETNX, APPEND, GET, EXISTS, STRLEN, CALL, NOT_PLAIN
 

@@ -1,5 +1,6 @@
 # cython: cdivision=True
-"""The table of `engine count`: sorts each part of a word count by count, and merges the results."""
+"""The frequency table of `engine count`: sort each output file (*part*) of a word count by count,
+and merge the results. `engine/kernels/frequencies.pyi` has the formats and terms."""
 
 cimport cython
 from cpython.buffer cimport PyBuffer_FillInfo
@@ -153,7 +154,8 @@ cdef class PartSorter:
     cdef RunWriter output
     cdef Progress progress
     cdef Limits limits
-    # Most rows have the lowest count, and are in order as they come. They form a run of their own.
+    # Whether rows with the lowest count bypass the sorter. They are the majority, and arrive in
+    # their final order, so they are written directly as a run of their own.
     cdef bint passes_rarest
     cdef Bytes word
 
@@ -181,7 +183,8 @@ cdef class PartSorter:
         return 0
 
     cdef int sort_comparison(self) except -1 nogil:
-        """Join the words of the two corpora."""
+        """Join the parts of two corpora by word, and write a sorted row with both counts for each
+        word."""
         cdef uint64_t counts[2]
         cdef Row row, sums
         while self.parts.first.line != END:
@@ -200,7 +203,8 @@ cdef class PartSorter:
         return self.output.add_sorted(self.sorter)
 
     cdef int collect_rows(self) except -1 nogil:
-        """Take the rows up to the next group."""
+        """Read the rows up to the next group heading and add them to the totals. Pass those within
+        the limits to the sorter, or directly to the output."""
         cdef Reader *reader = self.parts.first
         while reader.line == ROW:
             self.measures.totals[size_of(&self.measures, &reader.row)] += reader.row.count
@@ -261,13 +265,13 @@ cdef class Table:
                 batch.add_collocation(self.runs.first, self.measures.totals[0])
             else:
                 batch.add(&self.runs.first.row, &self.measures)
-            # Each line of text has the name of the group too.
+            # When formatted, each line repeats the group's name, so count a share of that too.
             text_bytes += self.runs.first.row.length + self.group.size // 16
             self.leave_row()
         return 0
 
     cdef inline int find_row(self) except -1 nogil:
-        """Read the heading that comes next, if one does; return whether a row is left."""
+        """Return whether a row is left. If a group heading comes first, read it."""
         if self.runs.first.line == GROUP:
             self.read_heading(self.runs.first)
         return self.runs.first.line == ROW
@@ -287,7 +291,8 @@ cdef class Table:
         return 0 if reader.line == ROW else damaged(reader)
 
     cdef inline int leave_row(self) except -1 nogil:
-        """Go on. A group is in one run, so the runs are compared only by their headings."""
+        """Advance past the current row. A group lies entirely in one run, so with groups the merge
+        chooses the next run only at the end of a group."""
         advance(self.runs.first)
         if not self.has_groups or self.runs.first.line != ROW:
             self.runs.settle()

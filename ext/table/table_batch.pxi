@@ -1,4 +1,5 @@
-# Consecutive rows of the table, by column in Arrow's layout, and their text.
+# `Batch` holds consecutive rows of the frequency table, as columns in Arrow's layout. `LineWriter`
+# formats a batch as lines of CSV or JSON.
 
 cdef enum:
     COUNT
@@ -81,7 +82,8 @@ cdef class Batch:
     cdef readonly list numbers
     cdef Number *columns[COLUMNS_MAX]
     cdef size_t column_count
-    cdef PairCounts counts  # of the last collocation, whose scores the next one often has too
+    # The counts of the last collocation, and its scores. The next one often has the same counts.
+    cdef PairCounts counts
     cdef double pmi, log_dice
 
     def __cinit__(self, size_t rows_max, bint has_groups, size_t column_count):
@@ -170,9 +172,10 @@ cdef class LineWriter:
     cdef object revise
     cdef bint revises_all
     cdef Bytes lines
-    cdef Bytes head  # of the current line, up to its word
+    cdef Bytes head  # the text of the current line before its word; `tail` is that after it
     cdef Bytes tail
-    # Formatting takes longer than all else, and most rows share their fractions with others.
+    # Cache of formatted fractions. Formatting them is the slowest step, and most rows repeat the
+    # fractions of others.
     cdef FractionText known[KNOWN_FRACTIONS]
 
     def __cinit__(self, frame, *, bint is_json=False, bytes quoted=b"", bytes revised=b"",
@@ -194,7 +197,7 @@ cdef class LineWriter:
             raise ValueError("the frame does not fit the columns")
         enter(&self.busy)
         try:
-            if self.revises_all:  # threads that take the GIL for each row are slower than one
+            if self.revises_all:  # keep the GIL: taking it for each row would be slower
                 self.write_lines(batch, batch.words)
             else:
                 with nogil:

@@ -1,11 +1,12 @@
 # A growing array of bytes, which Arrow can use without a copy.
 
 cdef enum:
-    PADDING = 32  # bytes after a text that may be read, or written
+    PADDING = 32  # spare bytes after a text, which copies may read or overwrite
 
 
 cdef inline char *copy_padded(char *place, const char *data, size_t size) noexcept nogil:
-    """Copy text, and return its end. Short text is faster to copy with its padding."""
+    """Copy `size` bytes to `place`, and return the end of the copy. Both buffers need PADDING spare
+    bytes, because a short text is copied with that fixed size, which is faster."""
     if size <= PADDING:
         memcpy(place, data, PADDING)
     else:
@@ -45,7 +46,8 @@ cdef class Bytes:
         return 0
 
     cdef int map(self, size_t capacity) except -1 nogil:
-        """Move to a region of huge pages, which are much faster to touch for the first time."""
+        """Move the data to a mapping with huge pages, which are much faster to touch for the first
+        time."""
         cdef size_t size = memory_round(capacity + PADDING)
         cdef char *region = <char *>memory_map(size)
         if region is NULL:
@@ -56,7 +58,7 @@ cdef class Bytes:
         return 0
 
     cdef inline char *extend(self, size_t size) except NULL nogil:
-        """Add bytes, and return them for the caller to fill."""
+        """Append `size` uninitialized bytes, and return their address for the caller to fill."""
         if self.size + size > self.capacity:
             self.grow(max(2 * self.capacity, self.size + size))
         self.size += size

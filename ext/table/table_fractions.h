@@ -1,4 +1,4 @@
-/* The text of a fraction, as Python's format(value, ".8") has it, but without the GIL. */
+/* Formats a double exactly as Python's format(value, ".8") does, but without the GIL. */
 #ifndef ENGINE_TABLE_FRACTIONS_H
 #define ENGINE_TABLE_FRACTIONS_H
 #include <math.h>
@@ -10,10 +10,12 @@
 
 #define FRACTION_DIGITS 8
 
-/* Write the rounded digits of a value that is not negative, and return the exponent of the first.
+/* Round a non-negative value to FRACTION_DIGITS significant digits. Write them to `digits`, and
+ * return the decimal exponent of the first one.
  *
- * A multiplication by an exact power of ten errs by less than 1e-8, which decides nearly all values.
- * The C library rounds the others. Its text is not used, since its point depends on the locale. */
+ * Scaling by an exact power of ten errs by less than 1e-8, which is precise enough to round nearly
+ * all values. snprintf rounds the others. Only its digits and exponent are used, since its decimal
+ * point depends on the locale. */
 static int table_round_fraction(char *digits, double value) {
     static const double powers[] = {1e0, 1e1, 1e2,  1e3,  1e4,  1e5,  1e6,  1e7,  1e8,  1e9,
                                     1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19};
@@ -35,7 +37,8 @@ static int table_round_fraction(char *digits, double value) {
     return atoi(exponent_text + 1);
 }
 
-/* Write a finite value in at most 15 bytes, and return their number. `text` has room for 23. */
+/* Write a finite value to `text`, and return its length, which is at most 15. `text` must have room
+ * for 23 bytes. */
 static size_t table_format_fraction(char *text, double value) {
     char digits[FRACTION_DIGITS], *to = text;
     int exponent = table_round_fraction(digits, fabs(value)), count = FRACTION_DIGITS;

@@ -1,4 +1,5 @@
-/* Operations on short lines and words, eight bytes at a time. 16 bytes after a text are readable. */
+/* Operations on short lines and words, eight bytes at a time. Every text that is passed to them
+ * must be followed by 16 readable bytes. */
 #ifndef ENGINE_TABLE_LINES_H
 #define ENGINE_TABLE_LINES_H
 #include <stdint.h>
@@ -10,7 +11,7 @@ static inline uint64_t table_load(const char *bytes) {
     return __BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__ ? value : __builtin_bswap64(value);
 }
 
-/* The first 16 bytes of a word, filled up with zeros, as a number that has the order of words. */
+/* Return the first 16 bytes of a word, padded with zeros, as a number that sorts like the words. */
 static inline __uint128_t table_prefix(const char *word, size_t length) {
     static const char ones[33] = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff";
     const char *mask = ones + 16 - (length < 16 ? length : 16);
@@ -18,7 +19,8 @@ static inline __uint128_t table_prefix(const char *word, size_t length) {
     return (__uint128_t)high << 64 | __builtin_bswap64(table_load(word + 8) & table_load(mask + 8));
 }
 
-/* The eight digits of a number below 10^8, as values from 0 to 9. The first is the lowest byte. */
+/* Return the eight decimal digits of a number below 10^8, one in each byte, as values from 0 to 9.
+ * The most significant digit is in the lowest byte. */
 static inline uint64_t table_digits(uint64_t number) {
     uint64_t halves = number / 10000 | number % 10000 << 32;
     uint64_t hundreds = halves * 10486 >> 20 & 0x0000007F0000007FULL;
@@ -27,7 +29,7 @@ static inline uint64_t table_digits(uint64_t number) {
     return tens | (pairs - 10 * tens) << 8;
 }
 
-/* Write eight bytes for the result of `table_digits`. */
+/* Write a result of `table_digits` as eight ASCII digits. */
 static inline void table_put_digits(char *place, uint64_t digits) {
     uint64_t text = digits | 0x3030303030303030ULL;
     text = table_load((char *)&text); /* in the byte order of this machine */
@@ -56,13 +58,14 @@ static inline uint64_t table_mix(uint64_t hash, __uint128_t bytes) {
     return hash;
 }
 
-/* The lowest set bit of the result is in the first byte that is a newline. */
+/* Search eight bytes for a newline. Returns 0 if there is none; otherwise the lowest set bit of the
+ * result lies in the byte of the first newline. */
 static inline uint64_t table_newlines(const char *bytes) {
     uint64_t value = table_load(bytes) ^ 0x0A0A0A0A0A0A0A0AULL;
     return (value - 0x0101010101010101ULL) & ~value & 0x8080808080808080ULL;
 }
 
-/* The first newline, which must exist. */
+/* Return the position of the first newline from `at` on. There must be one. */
 static inline const char *table_line_end(const char *at) {
     for (;; at += 16) {
         uint64_t first = table_newlines(at), second = table_newlines(at + 8);
@@ -71,7 +74,7 @@ static inline const char *table_line_end(const char *at) {
     }
 }
 
-/* The first byte that is one of four, or `end`. */
+/* Return the position of the first byte that equals one of the four `wanted` ones, or `end`. */
 static inline const char *table_find_any(const char *at, const char *end, const char wanted[4]) {
     typedef char bytes __attribute__((vector_size(16)));
     for (; at < end; at += 16) {

@@ -2,7 +2,7 @@
 # and the scores of a collocation.
 
 cdef enum:
-    SIZES = 8  # of n-grams
+    SIZES = 8  # n-grams have 1 to 8 words, and each size can have its own total
 
 cdef struct Measures:
     bint by_size
@@ -38,7 +38,7 @@ cdef inline size_t size_count(const Measures *measures) noexcept nogil:
 
 
 cdef inline size_t size_of(const Measures *measures, const Row *row) noexcept nogil:
-    """Return the index of the totals to which a row belongs."""
+    """Return the index in `totals` for a row: its number of spaces with `by_size`, or else 0."""
     cdef size_t spaces = 0, at
     if measures.by_size:
         for at in range(row.length):
@@ -52,13 +52,14 @@ cdef inline double per_million(double count, double total) noexcept nogil:
 
 cdef inline double log_likelihood(double a, double b, double total_a,
                                   double total_b) noexcept nogil:
-    """Return G2 of Rayson and Garside (2000), with a minus if the word is rarer in corpus a."""
+    """Return the log-likelihood G2 (Rayson and Garside, 2000) of a word with the counts `a` and `b`
+    in two corpora. It is negative if the word is relatively rarer in the first."""
     cdef double share = (a + b) / (total_a + total_b), half = 0
     if a:
         half += a * log(a / (total_a * share))
     if b:
         half += b * log(b / (total_b * share))
-    if half <= 0 or a * total_b == b * total_a:  # only rounding makes it differ from 0
+    if half <= 0 or a * total_b == b * total_a:  # any other result would be a rounding error
         return 0
     return 2 * half if a * total_b > b * total_a else -2 * half
 
@@ -75,8 +76,8 @@ cdef inline PairCounts pair_counts(uint64_t pair, uint64_t first, uint64_t secon
 
 
 cdef inline size_t read_counts(const Row *row, PairCounts *counts) noexcept nogil:
-    """Parse the text `FIRST SECOND RARER_COUNT COMMONER_COUNT` of a collocation. Returns the
-    length of its words, or 0 if it is malformed."""
+    """Parse the text `FIRST SECOND RARER_COUNT COMMONER_COUNT` of a collocation. Returns the length
+    of `FIRST SECOND`, or 0 if the text is malformed."""
     counts[0] = PairCounts(row.count, 0, 0)
     cdef const char *end = number_before(row.word, row.word + row.length, &counts.commoner)
     if end is not NULL:
@@ -92,9 +93,9 @@ cdef inline double cell_term(double observed, double excess, double margins,
                              double total) noexcept nogil:
     """Return observed * log(observed / expected) for a cell of a contingency table.
 
-    `margins` is the product of the sums of its row and its column, and `excess` is observed *
-    total - margins. Near a ratio of 1, the series of log((1 + x) / (1 - x)) is faster and more
-    precise than `log`.
+    `margins` is the product of the sums of the cell's row and column, and `excess` is
+    `observed * total - margins`. If observed / expected is near 1, the series of log((1 + x) / (1 -
+    x)) is faster and more precise than `log`.
     """
     if fabs(excess) * 8 >= margins:
         return observed * log(observed * total / margins) if observed else 0
@@ -104,8 +105,13 @@ cdef inline double cell_term(double observed, double excess, double margins,
 
 
 cdef inline uint64_t pair_rank(const PairCounts *counts, uint64_t words) noexcept nogil:
-    """Return the rank of a pair, which has the bits of Dunning's G2 (1993); see `score_of`."""
-    # In "a a a", the cell for neither word would be negative. A larger total makes it 0.
+    """Return the sort key (*rank*) of a pair of words in a corpus of `words` words.
+
+    The higher the pair's log-likelihood G2 (Dunning, 1993), the smaller the rank. The rank contains
+    the bits of G2, and `score_of` recovers them.
+    """
+    # In a text such as "a a a", the count of pairs with neither word would be negative. The total
+    # is then raised to make that count 0.
     cdef double total = max(words, counts.rarer + counts.commoner - counts.pair)
     cdef double a = counts.rarer, b = counts.commoner, both = counts.pair
     cdef double only_a = a - both, only_b = b - both, neither = total - a - only_b
@@ -118,12 +124,13 @@ cdef inline uint64_t pair_rank(const PairCounts *counts, uint64_t words) noexcep
     cdef uint64_t bits = 0
     if score > 0:
         memcpy(&bits, &score, 8)
-    # Pairs that are rarer than chance follow the others, and the strongest evidence is last.
+    # Pairs that are rarer than chance sort after all others, and among them the highest score comes
+    # last.
     return <uint64_t>INT64_MAX - bits if excess >= 0 else <uint64_t>INT64_MAX + 1 + bits
 
 
 cdef inline double score_of(uint64_t rank) noexcept nogil:
-    """Return the log-likelihood of a pair with this rank."""
+    """Return the log-likelihood that `pair_rank` has encoded in a rank."""
     cdef uint64_t middle = INT64_MAX
     cdef uint64_t bits = middle - rank if rank <= middle else rank - middle - 1
     cdef double score
@@ -141,7 +148,7 @@ cdef inline double log_dice(const PairCounts *counts) noexcept nogil:
 
 
 cdef inline uint64_t rank_of(const Measures *measures, const Row *row) noexcept nogil:
-    """Return a number that is the smaller, the earlier the row is in its group."""
+    """Return the sort key (*rank*) of a row. Within a group, rows with smaller ranks come first."""
     cdef uint64_t bits = row.count
     cdef double keyness
     cdef size_t size
@@ -153,5 +160,5 @@ cdef inline uint64_t rank_of(const Measures *measures, const Row *row) noexcept 
         size = size_of(measures, row)
         keyness = fabs(log_likelihood(
             row.count, row.other, measures.totals[size], measures.other_totals[size]))
-        memcpy(&bits, &keyness, 8)  # positive numbers have the order of their bits
+        memcpy(&bits, &keyness, 8)  # positive doubles sort like their bits
     return ~bits

@@ -13,7 +13,7 @@ cdef struct Row:
     const char *word
     size_t length
     uint64_t count
-    uint64_t other  # the documents; in a comparison, the count in the other corpus
+    uint64_t other  # number of documents; in a comparison, the count in the other corpus
 
 cdef struct PairCounts:  # the scores do not depend on the order of the two words
     uint64_t pair
@@ -23,9 +23,9 @@ cdef struct PairCounts:  # the scores do not depend on the order of the two word
 cdef struct Reader:
     Key key
     uint64_t rank
-    Row row  # of a GROUP, the word is its name
+    Row row  # if `line` is GROUP, `row.word` is the group's name
     PairCounts counts  # of a collocation
-    size_t words_length  # of a collocation, as `read_counts` returns it
+    size_t words_length  # of a collocation: the length of its text `FIRST SECOND`
     Line line
     const char *path
     uint64_t offset
@@ -33,7 +33,7 @@ cdef struct Reader:
     char *window
     size_t capacity
     size_t start
-    size_t end  # a newline follows
+    size_t end  # of the data in `window`; a newline is stored there as a sentinel
 
 
 cdef int damaged(const Reader *reader) except -1 with gil:
@@ -49,8 +49,8 @@ cdef int resize(Reader *reader, size_t capacity) except -1 nogil:
 
 
 cdef int refill(Reader *reader) except -1 nogil:
-    """Read more of the file; return whether there was more. No descriptor stays open, so the number
-    of files has no limit."""
+    """Read more of the file into the reader's window; return whether there was more. The file is
+    opened for each read, so a merge can have more files than the limit of descriptors."""
     cdef ssize_t got = -1
     cdef int fd, error
     cdef size_t wanted
@@ -99,7 +99,7 @@ cdef inline bint is_one_digit(const char *space) noexcept nogil:
 
 
 cdef inline int advance(Reader *reader) except -1 nogil:
-    """Go to the next line. The word of the line before it becomes invalid."""
+    """Read and parse the next line. This invalidates the word of the previous line."""
     cdef const char *start
     cdef const char *end
     while True:
@@ -153,7 +153,10 @@ cdef inline int compare_words(const Row *a, const Row *b) noexcept nogil:
 
 @cython.final
 cdef class Merge:
-    """Loser tree of readers, by the bytes of their words; with `measures`, first by rank."""
+    """Merge of sorted files with a loser tree. `first` is the reader with the smallest row.
+
+    Rows are ordered by the bytes of their words. With `measures`, they are ordered by rank first.
+    """
 
     cdef list paths
     cdef const Measures *measures
@@ -217,7 +220,8 @@ cdef class Merge:
         return self.readers[a].key < self.readers[b].key
 
     cdef size_t play(self, size_t node) noexcept nogil:
-        """Play all matches below a node, and return the winner. Reader i is the node count + i."""
+        """Build the loser tree below `node`, and return the index of the winning reader. The leaf
+        of reader i is node number `count + i`."""
         if node >= self.count:
             return node - self.count
         cdef size_t left = self.play(2 * node), right = self.play(2 * node + 1)
@@ -227,8 +231,8 @@ cdef class Merge:
         return left
 
     cdef inline void settle(self) noexcept nogil:
-        """Repeat the matches of the first reader, which has advanced. They have no jumps, since
-        their results are unpredictable."""
+        """Restore the loser tree after the reader `first` has advanced. The winner of each match is
+        selected without a branch, since it is unpredictable."""
         cdef size_t winner = self.first - self.readers, loser, change
         cdef size_t node = (self.count + winner) // 2
         self.set_key(self.first)

@@ -1,18 +1,21 @@
-# Sorts the pairs of a part by their log-likelihood, for which it joins them with the vocabulary.
+# Sorts the pairs of words in one output file (*part*) of a word count by their log-likelihood. That
+# score needs the counts of both words, which come from the *vocabulary*: a file of all single
+# words.
 #
-# Pairs and vocabulary have the same order, so first words are found by reading both side by side.
-# Second words are looked up in a hash table. If that would be too large, the vocabulary is divided
-# into buckets by the hashes of its words, and the pairs by those of their second words.
+# The pairs and the vocabulary are both sorted by word, so first words are found by reading the two
+# side by side. Second words are looked up in a hash table. If that table would be too large, the
+# vocabulary is divided into buckets by the hash of each word, and the pairs by the hash of their
+# second word.
 
 cdef enum:
-    STAGED_PAIRS = 64  # whose slots are prefetched together
-    COUNTS_BYTES_MAX = 42  # that `put_count` writes for two numbers
+    STAGED_PAIRS = 64  # pairs whose slots in the hash table are prefetched together
+    COUNTS_BYTES_MAX = 42  # the most that two calls of `put_count` write
     VOCABULARY_BYTES_MIN = 262144
     DIRECT_RUNS_MAX = 8
 
 cdef struct Pair:
     Row row
-    size_t second_start  # in its text
+    size_t second_start  # offset of the second word in `row.word`
     uint64_t first_count
 
 cdef struct StagedPair:
@@ -45,7 +48,8 @@ cdef class PairSorter:
     cdef Bytes staged_text
 
     cdef int sort(self, vocabulary, uint64_t words) except -1:
-        """Write the runs. The hash table takes up to half of the memory of the sorter."""
+        """Score and sort the part's pairs, and write them as runs. The hash table of the vocabulary
+        takes up to half of the sorter's memory."""
         cdef Pair pair
         needed = words * SLOT_BYTES_PER_WORD + os.path.getsize(vocabulary)
         count = 1 + needed // max(self.sorter.memory // 2, VOCABULARY_BYTES_MIN)
@@ -65,7 +69,8 @@ cdef class PairSorter:
             return self.output.add_sorted(self.sorter)
 
     cdef inline int find_pair(self, Pair *pair) except -1 nogil:
-        """Go to the part's next pair within the limits; return whether there is one."""
+        """Advance to the part's next pair that reaches the minimum counts, and store it in `pair`.
+        Returns whether there is one."""
         cdef Reader *reader = self.part.first
         cdef Row first
         while reader.line == ROW:
@@ -97,7 +102,8 @@ cdef class PairSorter:
         return buckets.finish()
 
     cdef list divide_pairs(self, size_t count):
-        """Write the buckets of the pairs, whose texts are `FIRST SECOND FIRST_COUNT` there."""
+        """Divide the pairs into `count` files by the hash of their second word, and return the path
+        and number of rows of each. A pair is written as `FIRST SECOND FIRST_COUNT`."""
         cdef Buckets buckets = Buckets(f"{self.sorter.folder}/pairs", count, self.sorter.memory)
         cdef Bytes text = Bytes()
         cdef Pair pair
@@ -116,13 +122,13 @@ cdef class PairSorter:
     cdef int sort_buckets(self, list word_files, list pair_files) except -1:
         cdef Merge pairs
         for (words_path, words), (pairs_path, _) in zip(word_files, pair_files):
-            self.second_words = None  # frees its memory first
+            self.second_words = None  # free the previous table before building the next
             self.second_words = Vocabulary(words_path, words)
             pairs = merge_of(whole_files([pairs_path]), WINDOW_BYTES_MAX, NULL)
             with nogil:
                 self.stage_bucket(pairs.first)
                 self.sort_staged()
-                self.empty_sorter()  # it needs its rows in the order of their words
+                self.empty_sorter()  # the next bucket starts the order of words again
             os.unlink(words_path)
             os.unlink(pairs_path)
             self.progress.send()
@@ -143,7 +149,8 @@ cdef class PairSorter:
         return 0
 
     cdef inline int stage(self, const Pair *pair) except -1 nogil:
-        """Keep a pair, with room for both counts, until its second word's slot is in the cache."""
+        """Queue a pair for `sort_staged`, and prefetch the slot of its second word. The pair's text
+        is copied, with room to append the counts of both words."""
         cdef Row second = second_word(pair)
         cdef StagedPair *staged = self.staged + self.staged_count
         staged.pair, staged.offset = pair[0], self.staged_text.size
@@ -157,7 +164,8 @@ cdef class PairSorter:
         return 0
 
     cdef int sort_staged(self) except -1 nogil:
-        """Add the staged pairs to the sorter. Short loops let the processor overlap them."""
+        """Score the queued pairs, and add them to the sorter. Each step has its own short loop, so
+        that the processor can work on several pairs at once."""
         cdef uint64_t ranks[STAGED_PAIRS]
         cdef size_t at
         for at in range(self.staged_count):
@@ -185,7 +193,8 @@ cdef class PairSorter:
         return 0
 
     cdef int empty_sorter(self) except -1 nogil:
-        """Write its rows. The first few times they are runs of the table, which saves a merge."""
+        """Write out the sorter's rows. The first DIRECT_RUNS_MAX times, they become a run of the
+        output, which saves a merge. After that, they go to the sorter's temporary files."""
         with gil:
             if len(self.output.runs) >= DIRECT_RUNS_MAX:
                 self.sorter.spill()

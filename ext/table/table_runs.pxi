@@ -1,4 +1,5 @@
-# The writer of sorted runs and of their indexes, which frequencies.pyi describes.
+# Writes sorted runs of rows, and builds an index of each. engine/kernels/frequencies.pyi describes
+# both.
 
 cdef enum:
     KEY_BYTES_MAX = 256

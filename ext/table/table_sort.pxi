@@ -1,5 +1,5 @@
-# External sort of the rows of one group by rank. They arrive in the order of their words, so a
-# stable sort leaves ties in that order.
+# External sort of the rows of one group by their sort key, the *rank* (see `rank_of`). The rows
+# arrive in the order of their words, and the sort is stable, so ties stay in that order.
 
 cdef enum:
     FAN_IN = 64  # runs that are merged at once
@@ -20,7 +20,8 @@ cdef packed struct Stored:  # followed by the word
 
 
 cdef void sort_entries(Entry *entries, Entry *spare, size_t count) noexcept nogil:
-    """Radix sort over those bytes of the ranks that differ."""
+    """Sort entries by rank, stably, with `spare` as scratch space. This is a radix sort that skips
+    the bytes in which all ranks are equal."""
     cdef size_t starts[257]
     cdef size_t at, place
     cdef uint64_t differing = 0
@@ -38,7 +39,8 @@ cdef void sort_entries(Entry *entries, Entry *spare, size_t count) noexcept nogi
         return
     for at in range(count):
         differing |= entries[at].rank ^ entries[0].rank
-    # The upper half decides the order of nearly all scores, so the lower one is left for the ties.
+    # The upper 32 bits decide the order of nearly all scores. So if they differ, sort by them
+    # alone, and leave the lower 32 bits to `sort_ties`.
     cdef int lowest = 32 if differing >> 32 else 0
     for shift in range(lowest, 64, 8):
         if differing >> shift & 255:
@@ -59,7 +61,8 @@ cdef void sort_entries(Entry *entries, Entry *spare, size_t count) noexcept nogi
 
 
 cdef void sort_ties(Entry *entries, Entry *spare, size_t count) noexcept nogil:
-    """Sort each series of entries whose ranks have the same upper half."""
+    """Finish a sort by the upper 32 bits of the ranks: sort each series in which these are
+    equal."""
     cdef size_t start = 0, end
     for end in range(1, count + 1):
         if end == count or (entries[end].rank ^ entries[start].rank) >> 32:
@@ -70,7 +73,8 @@ cdef void sort_ties(Entry *entries, Entry *spare, size_t count) noexcept nogil:
 
 @cython.final
 cdef class Progress:
-    """Calls `report` with the number of rows since its last call; it may raise an exception."""
+    """Counts rows, and regularly calls `report` with the number since the previous call. An
+    exception from `report` is passed on."""
 
     cdef object report
     cdef size_t rows
@@ -90,7 +94,8 @@ cdef class Progress:
 
 @cython.final
 cdef class Sorter:
-    """Takes rows with `add`, and after `finish` returns the first `top` of them with `take`."""
+    """External sorter that keeps only the first `top` rows. Call `add` for each row, then `finish`,
+    and then `take` for each sorted row."""
 
     cdef const Measures *measures
     cdef object folder
@@ -114,7 +119,7 @@ cdef class Sorter:
         self.runs = []
 
     cdef int expect(self, uint64_t size) except -1:
-        """Reserve addresses for the rows of lines with this size, each of at least 6 bytes."""
+        """Reserve address space to sort `size` bytes of lines, each at least 6 bytes long."""
         self.rows.map(min(4 * size, self.memory))
         self.entries.map(min(3 * size, self.memory // 2))
         return self.spare.map(min(3 * size, self.memory // 2))
@@ -136,7 +141,8 @@ cdef class Sorter:
         return 0
 
     cdef inline int store(self, const Row *row, uint64_t rank) except -1 nogil:
-        """Add a row to those in memory; return whether that is full."""
+        """Add a row to those in memory, unless it cannot be among the first `top`. Returns whether
+        the memory is full, in which case the caller must write the rows out."""
         cdef size_t count
         if self.has_cutoff and rank >= self.cutoff:
             return False

@@ -1,5 +1,6 @@
-# The counts of single words, for the scores of their pairs: a hash table, and the files into which
-# a vocabulary is divided if its table would exceed the memory.
+# The *vocabulary* has the counts of single words, which are needed to score pairs of words.
+# `Vocabulary` is its hash table. If that would exceed the memory, `Buckets` divides the words into
+# several files.
 
 cdef enum:
     PREFIX_BYTES = 16
@@ -8,7 +9,7 @@ cdef enum:
 cdef struct Slot:
     Key prefix  # the whole word, if that is shorter than PREFIX_BYTES
     uint64_t count  # 0 if the slot is empty
-    size_t offset  # of any other word in `long_words`
+    size_t offset  # where a word of PREFIX_BYTES or more is in `long_words`
 
 
 cdef inline size_t first_word_length(const char *text, size_t length) noexcept nogil:
@@ -32,11 +33,12 @@ cdef inline uint64_t hash_of(const Row *word) noexcept nogil:
 
 @cython.final
 cdef class Vocabulary:
-    """Hash table of the counts in a file with `words` rows. Most searches touch one cache line."""
+    """Hash table from word to count, loaded from a file with `words` rows. Most lookups touch only
+    one cache line."""
 
     cdef Bytes slots
     cdef size_t slot_count
-    cdef Bytes long_words  # each with a newline
+    cdef Bytes long_words  # the words that do not fit in a slot, each followed by a newline
 
     def __cinit__(self, path, size_t words):
         cdef Merge lines = merge_of(whole_files([path]), WINDOW_BYTES_MAX, NULL)
@@ -64,7 +66,7 @@ cdef class Vocabulary:
         return <Slot *>self.slots.data + <size_t>(<Key>hash_of(word) * self.slot_count >> 64)
 
     cdef inline Slot *find(self, const Row *word, Slot *slot) noexcept nogil:
-        """Return the slot of a word, or else an empty one. `slot` is the home of the word."""
+        """Return the slot of a word, or an empty one. The search begins at `slot`, its home."""
         cdef Key prefix = table_prefix(word.word, word.length)
         cdef Slot *first = <Slot *>self.slots.data
         while slot.count:
@@ -81,7 +83,8 @@ cdef class Vocabulary:
 
 @cython.final
 cdef class Buckets:
-    """Files `PATH-0`, `PATH-1` and so on, each with the rows of some hashes, in their order."""
+    """Divides rows by a hash into the files `PATH-0`, `PATH-1` and so on. Each file keeps the order
+    in which its rows were added."""
 
     cdef list paths
     cdef list buffers
@@ -100,7 +103,8 @@ cdef class Buckets:
         memset(self.row_counts.extend(count * sizeof(size_t)), 0, count * sizeof(size_t))
 
     cdef inline int add(self, const Row *row, const Row *word) except -1 nogil:
-        """Add a row to the bucket of a word. `Vocabulary` uses the other half of the hash."""
+        """Add `row` to the file that the hash of `word` selects. This uses the low half of the
+        hash, because `Vocabulary` selects its slots by the high half."""
         cdef size_t bucket = <uint64_t><uint32_t>hash_of(word) * self.count >> 32
         cdef void *buffer = (<void **>self.addresses.data)[bucket]
         (<size_t *>self.row_counts.data)[bucket] += 1
