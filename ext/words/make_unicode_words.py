@@ -35,7 +35,8 @@ KINDS = {
     "MID_BOTH": "[:WB=MidNumLet:]",
     "REGION": "[:WB=Regional_Indicator:]",
 }
-"""The values of Word_Break as ICU's root rules have them. The first set of a character counts."""
+"""The values of the property Word_Break, as ICU's root rules define them. A character that is in
+several sets gets the first one."""
 FLAGS = {
     "IS_LETTER": "[[:L:]-[:WB=Extend:]]",
     "IS_NUMBER": "[[:Nd:][:Nl:]]",
@@ -87,7 +88,8 @@ def property_ranges() -> list[tuple[int, int]]:
 
 
 def decompositions() -> tuple[list[tuple[int, ...]], list[tuple[int, ...]]]:
-    """Return all (character, first, second or 0), and (first, second, character) for NFC."""
+    """Return two tables for NFC: the decompositions as (character, first part, second part or 0),
+    and the compositions as (first part, second part, character)."""
     status, room = ctypes.byref(ctypes.c_int()), ctypes.create_string_buffer(16)
     nfc = ctypes.c_void_p(call("unorm2_getNFCInstance", status, returns=ctypes.c_void_p))
     rows = []

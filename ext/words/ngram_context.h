@@ -1,5 +1,6 @@
-/* Where n-grams end, and the words before a position that an n-gram behind it can begin with.
- * Each function for a text has a counterpart for a token text. */
+/* Finds the *breaks* in a text, which no n-gram crosses, and the *context* of a position: the words
+ * before it with which a later n-gram can begin. The functions `ngram_…` work on plain text, and
+ * the functions `token_…` on a token text (token_text.h). */
 #ifndef ENGINE_NGRAM_CONTEXT_H
 #define ENGINE_NGRAM_CONTEXT_H
 #include "ngram_log.h"
@@ -20,6 +21,8 @@ static size_t ngram_next_break(const uint8_t *text, size_t at, size_t end, int p
     return end;
 }
 
+/* Return the position of the first blank line or, with `per_line`, the first line end in the token
+ * text text[at..end). Returns `end` if there is none. */
 static size_t token_next_break(const uint8_t *text, size_t at, size_t end, int per_line) {
     for (const uint8_t *found; at < end && (found = memchr(text + at, TOKEN_LINE_END, end - at));) {
         at = (size_t)(found - text) + 1;
@@ -36,7 +39,8 @@ static size_t token_next_mark(const uint8_t *text, size_t at, size_t end, int ma
     return found ? (size_t)(found - text) : end;
 }
 
-/* Return the length of the word character that ends at text[at], or 0. Reads nothing behind it. */
+/* Return the length of the word character that ends just before text[at], or 0 if there is none.
+ * Reads no byte from `at` on. */
 static size_t word_bytes_before(const word_rule *rule, const uint8_t *text, size_t at) {
     size_t bytes = 1;
     uint8_t character[4] = {0};
@@ -49,7 +53,7 @@ typedef struct {
     size_t words;
     size_t begins[NGRAM_SIZE_MAX], ends[NGRAM_SIZE_MAX]; /* the last word comes first */
     int line_is_blank; /* only spaces follow the last line end */
-    int complete;      /* no text before could change the words */
+    int complete;      /* more text before text[0] could not change these words */
 } ngram_context;
 
 /* Find the last `wanted` words of text[0..at), or as many as follow the last break. */
@@ -82,6 +86,8 @@ static void ngram_look_back(ngram_context *context, const word_rule *rule, const
         context->complete = i == UTF8_REACH || (text[i] & 0xC0) != 0x80;
 }
 
+/* Find the last `wanted` words of the token text text[0..at), or as many as follow the last
+ * break. */
 static void token_look_back(ngram_context *context, const uint8_t *text, size_t at, size_t wanted,
                             int per_line) {
     *context = (ngram_context){0};

@@ -1,4 +1,6 @@
-/* Adding the words of a text to the log, a batch at a time: edges of words, and then their ids. */
+/* Adds the words of a text to the log of an n-gram table (ngram_log.h), in batches. For each batch
+ * it lists the *edges* of the words, which are their start and end offsets, and then looks up their
+ * ids. */
 #ifndef ENGINE_NGRAM_COUNTER_H
 #define ENGINE_NGRAM_COUNTER_H
 #include "ngram_context.h"
@@ -9,31 +11,31 @@
 #define NGRAM_BUFFER_BYTES ((size_t)256 << 10) /* for writing sections, and for the end of a text */
 
 typedef struct {
-    ngram_budget budget, stop_budget; /* the second one is not enforced */
+    ngram_budget budget, stop_budget; /* `stop_budget`, for the stop words, is not enforced */
     ngram_vocabulary vocabulary, stop_words;
     ngram_log log;
     size_t shortest, size; /* words of the shortest and of the longest n-grams */
     ngram_level level;
-    const word_rule *rule; /* NULL if the texts are token texts, whose documents are counted */
+    const word_rule *rule; /* NULL for token texts; only then are documents counted */
     int per_line;
     uint32_t partitions;
     uint64_t malformed_texts; /* with bytes that are not UTF-8, since the last clearing */
     uint64_t left_out;        /* occurrences of stop words, since the last clearing */
     int error;                /* after COUNT_ERRNO */
-    int document_ended;       /* behind the last word of the log */
+    int document_ended;       /* a document has ended after the last word of the log */
 
     /* The state of one call. Positions are in `text`. */
     const uint8_t *text;
     size_t stop;     /* after COUNT_FULL and COUNT_TOO_LONG: where the word in question begins */
     size_t last_end; /* of the word before the batch */
-    size_t chain;    /* words before the batch that no break or stop word follows */
+    size_t chain;    /* words since the last break or stop word, up to the batch */
     int force;       /* the next word ignores the budget, so that every call makes progress */
     int malformed;
 
     uint32_t edges[EDGES + EDGES_SLACK];
     uint64_t tags[NGRAM_BATCH];
     uint32_t homes[NGRAM_BATCH], listed[NGRAM_BATCH];
-    uint32_t flags[NGRAM_BATCH]; /* that the words get from the text before them */
+    uint32_t flags[NGRAM_BATCH]; /* NGRAM_BEGINS_… for each word, from the text before it */
     uint8_t buffer[NGRAM_BUFFER_BYTES];
 } ngram_counter;
 
@@ -44,7 +46,7 @@ static void ngram_counter_close(ngram_counter *counter) {
     memory_unmap(counter, memory_round(sizeof *counter));
 }
 
-/* Return NULL if the system has no memory. */
+/* Create a counter. Returns NULL if the system has no memory. */
 static ngram_counter *ngram_counter_open(size_t budget, uint32_t partitions, size_t shortest,
                                          size_t size, const word_rule *rule, int fold_case,
                                          int per_line, const char *level) {
@@ -65,7 +67,8 @@ static ngram_counter *ngram_counter_open(size_t budget, uint32_t partitions, siz
     return NULL;
 }
 
-/* Add a stop word, before any text. One that no word can equal is ignored. */
+/* Add a stop word; call this before adding any text. A stop word that could never match, such as an
+ * empty one, is ignored. */
 static count_result ngram_add_stop_word(ngram_counter *counter, const uint8_t *text, size_t length) {
     uint32_t id;
     if (!length || length > WORD_BYTES_MAX || memchr(text, 0, length)) return COUNT_DONE;
@@ -79,29 +82,32 @@ static void ngram_counter_clear(ngram_counter *counter) {
     counter->malformed_texts = counter->left_out = 0;
 }
 
-/* Return the layout of the records if the log has `words` distinct words and `more` documents. */
+/* Return the layout that the sort records need for `words` distinct words, after `more` documents
+ * are added to the log. */
 static ngram_layout ngram_counter_layout(const ngram_counter *counter, size_t words, size_t more) {
     size_t documents = counter->rule ? 0 : counter->log.document_ends + more + 1;
     return ngram_layout_for(counter->size, words, counter->partitions, documents);
 }
 
-/* Make room in the log for `more` words, each of which may be new in two spellings, and of which
- * `documents` begin a document. */
+/* Make room in the log for `more` words, of which `documents` begin a document. Each word may add
+ * two entries to the vocabulary: its spelling and its case-folded form. */
 static count_result ngram_reserve(ngram_counter *counter, size_t more, size_t documents) {
     const ngram_vocabulary *vocabulary = &counter->vocabulary;
     size_t words = vocabulary->words + 2 * more + 1;
     size_t width = ngram_counter_layout(counter, words, documents).width;
-    /* Leave room for the vocabulary to double, and for the record that no n-gram fills. */
+    /* Leave room for the vocabulary to double, and for one spare record after the last n-gram. */
     size_t spare = vocabulary->slot_count * sizeof(vocabulary_slot) + 2 * vocabulary->arena_bytes;
     return ngram_log_reserve(&counter->log, more + 1, width, spare);
 }
 
 /* --- a batch ---------------------------------------------------------------------------------- */
 
-/* Put the ids of `*count` words behind the log. A failure sets `*count` to the number found.
+/* Look up the ids of the batch's `*count` words, adding new words to the vocabulary. The ids are
+ * written after the end of the log, for `ngram_append`. A failure sets `*count` to the number of
+ * ids found.
  *
- * Lengths and collisions are unpredictable. So the loops over all words have no jump: they serve
- * short words that are in their home slots, and list the others for loops of their own. */
+ * Word lengths and collisions are unpredictable, so the loops over all words have no branch. They
+ * handle short words that are in their home slots, and list the other words for separate loops. */
 static __attribute__((noinline)) count_result
 ngram_find_ids(ngram_counter *counter, const uint8_t *text, size_t *count) {
     ngram_vocabulary *vocabulary = &counter->vocabulary;
@@ -146,8 +152,8 @@ ngram_find_ids(ngram_counter *counter, const uint8_t *text, size_t *count) {
 
 typedef size_t ngram_search(const uint8_t *text, size_t at, size_t end, int argument);
 
-/* Add `flags` to each of `count` words that has a result of `search` between it and the word before.
- * Their edges are relative to `base`. Returns how many these are. */
+/* Add `flags` to each of the batch's `count` words for which `search` finds a match in the gap
+ * before the word. Returns the number of such words. The edges are relative to `base`. */
 static inline size_t ngram_flag_words(ngram_counter *counter, size_t base, size_t count,
                                       ngram_search *search, int argument, uint32_t flags) {
     const uint32_t *edges = counter->edges;
@@ -160,8 +166,8 @@ static inline size_t ngram_flag_words(ngram_counter *counter, size_t base, size_
     }
 }
 
-/* Note which of `count` words have a break, or the end of a document, before them. Returns at least
- * the number of the latter. */
+/* Set `counter->flags` for the batch's `count` words: mark those that follow a break or the end of
+ * a document. Returns an upper bound of the number of words that begin a document. */
 static size_t ngram_find_breaks(ngram_counter *counter, size_t base, size_t count) {
     const uint32_t chain = NGRAM_BEGINS_CHAIN, document = chain | NGRAM_BEGINS_DOCUMENT;
     memset(counter->flags, 0, count * sizeof *counter->flags);
@@ -176,7 +182,8 @@ static size_t ngram_find_breaks(ngram_counter *counter, size_t base, size_t coun
            ngram_flag_words(counter, base, count, token_next_mark, TOKEN_DOCUMENT_END, document);
 }
 
-/* Return the length of the n-gram of `size` words that ends at `last`. */
+/* Return the length in bytes, with spaces, of the n-gram of `size` words whose last id is at
+ * `last`. */
 static size_t ngram_length(const ngram_counter *counter, const uint32_t *last, size_t size) {
     size_t length = size - 1;
     for (const uint32_t *id = last - length; id <= last; id++)
@@ -184,8 +191,8 @@ static size_t ngram_length(const ngram_counter *counter, const uint32_t *last, s
     return length;
 }
 
-/* Append the `count` ids behind the log to it, with their flags. Returns how many were appended:
- * fewer if an n-gram is too long. */
+/* Extend the log by the `count` ids that `ngram_find_ids` has written after its end, and add their
+ * flags. Returns how many were appended, which is fewer if an n-gram is too long. */
 static size_t ngram_append(ngram_counter *counter, size_t count) {
     uint32_t *ids = counter->log.ids + counter->log.words;
     size_t shortest = counter->shortest, size = counter->size, chain = counter->chain, ngrams = 0, i;
@@ -208,7 +215,8 @@ static size_t ngram_append(ngram_counter *counter, size_t count) {
     return i;
 }
 
-/* Add `count` words of `piece`, which is at `base` of the text. */
+/* Add a batch of `count` words to the log. Their edges are offsets in `piece`, which holds the text
+ * from offset `base` on. */
 static count_result ngram_count_batch(ngram_counter *counter, const uint8_t *piece, size_t base,
                                       size_t count) {
     counter->stop = base + counter->edges[0];
@@ -229,7 +237,8 @@ static count_result ngram_count_batch(ngram_counter *counter, const uint8_t *pie
 
 /* --- a text ----------------------------------------------------------------------------------- */
 
-/* Count a piece of the text that ends outside of a word, and has TEXT_SLACK readable bytes behind. */
+/* Add the words in piece[0..size), which holds the text from offset `base` on. The piece must not
+ * end inside a word, and must be followed by TEXT_SLACK readable bytes. */
 static count_result ngram_count_piece(ngram_counter *counter, const uint8_t *piece, size_t base,
                                       size_t size) {
     ngram_scan state = {piece, .size = size, .scan = {.rule = counter->rule, .until = piece + size}};
@@ -251,7 +260,8 @@ static count_result ngram_count_piece(ngram_counter *counter, const uint8_t *pie
     }
 }
 
-/* Take the words before `start` as the beginning of the first n-grams. */
+/* Add the last words before `start` to the log as context: n-grams may begin with them, but none
+ * ends at them. */
 static count_result ngram_begin(ngram_counter *counter, size_t start) {
     ngram_context context;
     size_t wanted = counter->size - 1;
@@ -275,7 +285,8 @@ static count_result ngram_begin(ngram_counter *counter, size_t start) {
     return result;
 }
 
-/* Count text[start..size) in place, except for its last bytes: scanning reads beyond them. */
+/* Count the n-grams of text[start..size). The scan reads beyond the end of its input, so the last
+ * bytes are counted from a padded copy, and the others in place. */
 static count_result ngram_count_from(ngram_counter *counter, size_t start, size_t size) {
     const uint8_t *text = counter->text;
     size_t cut = start;

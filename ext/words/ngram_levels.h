@@ -8,13 +8,14 @@ typedef struct {
     const uint8_t *text; /* followed by TEXT_SLACK readable bytes */
     size_t at, size;
     uint64_t inside; /* 1 if the byte before `at` belongs to a word character */
-    text_scan scan;  /* without a rule for a token text */
+    text_scan scan;  /* its `rule` is NULL for a token text */
 } ngram_scan;
 
-/* Append edges at `end` until `limit` or the end of the text is reached. Returns their new end. */
+/* Scan on, and append the start and end offsets (*edges*) of words to the list that ends at `end`.
+ * Stops when the list reaches `limit`, or the text ends. Returns the new end of the list. */
 typedef uint32_t *ngram_list_edges(ngram_scan *state, uint32_t *end, const uint32_t *limit);
 
-/* Continue each FNV hash with the 4 bytes of its `low` and then of its `high`. */
+/* For each i below `count`, continue the FNV hash hashes[i] with 8 bytes: low[i], then high[i]. */
 typedef void ngram_hash_eight(uint32_t *hashes, const uint32_t *low, const uint32_t *high,
                               size_t count);
 
@@ -65,7 +66,8 @@ TARGET_END
 DEFINE_NGRAM_LEVEL(neon)
 #endif
 
-/* Return the loops for a level. They are a small part of the work, so levels share them. */
+/* Return the loops for the instruction set `name`. These loops are a small part of the work, so
+ * similar instruction sets share one version. */
 static ngram_level ngram_find_level(const char *name) {
     if (!strcmp(name, "portable")) return ngram_level_portable;
 #if defined(__x86_64__)

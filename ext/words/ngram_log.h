@@ -1,17 +1,17 @@
 /* The log of an n-gram table: the ids of all words in the order of the text.
  *
  * Most n-grams of a section are distinct, so a hash table would cost a cache miss for each and save
- * little. Instead they are counted when the section is written: each becomes a record, and sorting
- * brings equal ones together. The log's memory has two halves. The ids are in the first one, the
- * records go to the second one, and then the first one is the scratch space for sorting.
- */
+ * little. Instead they are counted when the table is written as a section of a run file: each
+ * n-gram becomes a record, and sorting brings equal ones together. The log's memory has two halves.
+ * The ids are in the first half, and the records go to the second. The first half then serves as
+ * scratch space for sorting. */
 #ifndef ENGINE_NGRAM_LOG_H
 #define ENGINE_NGRAM_LOG_H
 #include "ngram_vocabulary.h"
 
 #define NGRAM_SIZE_MAX 8
 #define NGRAM_WIDTH_MAX (NGRAM_SIZE_MAX + 1)
-#define NGRAM_LOG_BYTES_MIN ((size_t)128 << 10) /* takes a batch of n-grams of any one size */
+#define NGRAM_LOG_BYTES_MIN ((size_t)128 << 10) /* enough for one batch, if n-grams have one size */
 
 /* Flags that are added to the id of a word. A *chain* is a series of words without a break. */
 #define NGRAM_BEGINS_DOCUMENT (1u << ID_BITS)
@@ -19,25 +19,30 @@
 #define NGRAM_ENDS_HERE (4u << ID_BITS) /* the word is the last one of an n-gram */
 #define NGRAM_ID_MASK (NGRAM_BEGINS_DOCUMENT - 1)
 
-/* A record has `width` fields of 32 bits: the ranks that do not fit in its head, the last one first,
- * and then its head. The head has 64 bits: the partition, and after it at least two ranks. Empty
- * words follow an n-gram of a shorter size.
+/* The layout of the record by which an n-gram is sorted. A word is represented by its *rank*: its
+ * position in the sorted vocabulary.
  *
- * If documents are counted, the lowest bits of a record have the number of its document. These are
- * `document_bits` of the head if all fits there, and else a further field before the others. */
+ * A record has `width` fields of 32 bits. The last two fields are its 64-bit *head*, which holds
+ * the partition and then the ranks of the first `head_ranks` words, at least two. The other ranks
+ * have a field each, in reverse order before the head. A shorter n-gram is padded with the empty
+ * word.
+ *
+ * If documents are counted, the number of the n-gram's document is the least significant part of
+ * the record. It takes the lowest `document_bits` of the head if the whole record fits there, and
+ * otherwise an extra first field. */
 typedef struct {
     size_t width, head_ranks, document_fields;
     unsigned rank_bits, head_bits, document_bits;
     uint32_t document_mask; /* for the first field; 0 if documents are not counted */
 } ngram_layout;
 
-/* Return the number of bits of the numbers below `count`, at least 1. */
+/* Return how many bits are needed for any number below `count`, but at least 1. */
 static inline unsigned bits_below(size_t count) {
     return count > 2 ? 64 - (unsigned)__builtin_clzll(count - 1) : 1;
 }
 
-/* Return the layout for so many words and documents, of which 0 means that they are not counted.
- * Larger numbers never give a smaller width. */
+/* Return the layout for n-grams of up to `size` words, with `words` distinct words and `documents`
+ * documents. `documents` is 0 if they are not counted. Larger counts never give a smaller width. */
 static ngram_layout ngram_layout_for(size_t size, size_t words, uint32_t partitions, size_t documents) {
     unsigned rank_bits = bits_below(words), partition_bits = bits_below(partitions);
     if (rank_bits > RANK_BITS_MAX) rank_bits = RANK_BITS_MAX;
@@ -57,12 +62,12 @@ static ngram_layout ngram_layout_for(size_t size, size_t words, uint32_t partiti
 }
 
 typedef struct {
-    uint32_t *ids; /* begins with NGRAM_SIZE_MAX stop words, so that every word has words before */
+    uint32_t *ids; /* begins with NGRAM_SIZE_MAX stop words, so looking back is always safe */
     size_t bytes;  /* of both halves */
-    size_t sizes;  /* n-grams that a word can end */
+    size_t sizes;  /* number of n-gram sizes, and so the most n-grams that end at one word */
     size_t words, ngrams;
-    size_t document_ends; /* at least the number of words that begin a document */
-    size_t needed; /* bytes, by the last reservation that succeeded */
+    size_t document_ends; /* upper bound of the number of words that begin a document */
+    size_t needed; /* bytes that the last successful reservation needed */
     ngram_budget *budget;
 } ngram_log;
 
@@ -96,8 +101,8 @@ static int ngram_log_open(ngram_log *log, ngram_budget *budget, size_t sizes) {
     return log->ids != NULL;
 }
 
-/* Give back an eighth of the memory if it is not needed, so that the vocabulary can grow. Returns
- * whether it was. */
+/* Release an eighth of the log's memory, so that the vocabulary can grow. Returns 0, and does
+ * nothing, if the log needs that memory. */
 static int ngram_log_shrink(ngram_log *log) {
     size_t bytes = (log->bytes - log->bytes / 8) & -MEMORY_PAGE_BYTES;
     if (bytes < log->needed || bytes < log->sizes * NGRAM_LOG_BYTES_MIN) return 0;

@@ -1,10 +1,11 @@
-/* Turning the log of an n-gram table into records, whose order is that of (partition, bytes).
+/* Turns the log of an n-gram table into records (see `ngram_layout`), which sort by partition and
+ * then by the bytes of their n-grams.
  *
- * A space is smaller than every byte of a word, so n-grams are in the order of their words' ranks.
- * The partition needs the FNV hash of all bytes. The hashes of a group of n-grams are computed side
- * by side, 8 bytes of each word at a time, in a loop that compilers vectorize. The padding of a word
- * is hashed too: a zero byte only multiplies the hash, which is undone afterwards.
- */
+ * A space is smaller than every byte of a word, so n-grams sort like the ranks of their words. The
+ * partition depends on the FNV hash of all bytes of the n-gram. The hashes of a group of n-grams
+ * are computed side by side, 8 bytes of each word at a time, in a loop that compilers vectorize.
+ * The zeros that pad a word are hashed too. Each only multiplies the hash by a constant, which is
+ * undone afterwards. */
 #ifndef ENGINE_NGRAM_RECORDS_H
 #define ENGINE_NGRAM_RECORDS_H
 #include "ngram_counter.h"
@@ -28,8 +29,8 @@ typedef struct {
     uint32_t ranks[GROUP_WORDS], low[GROUP_WORDS], high[GROUP_WORDS], undo[GROUP_WORDS];
     uint32_t longer[GROUP_WORDS]; /* indexes of the words of more than 8 bytes */
     size_t longs;
-    /* For the words at which the group's n-grams end: */
-    uint32_t chains[NGRAM_GROUP]; /* the sizes up to this one have an n-gram */
+    /* For each word at which an n-gram of the group may end: */
+    uint32_t chains[NGRAM_GROUP]; /* an n-gram of each size up to this ends there; 0 if none does */
     uint32_t documents[NGRAM_GROUP];
 } ngram_group;
 
@@ -64,7 +65,8 @@ static void ngram_group_hash(const ngram_group *group, ngram_hash_eight *hash_ei
     for (size_t i = 0; i < count; i++) hashes[i] *= group->undo[first + i];
 }
 
-/* Set `heads` to the partitions of `count` n-grams of `size` words, from word `first` of a group. */
+/* For each i below `count`, set heads[i] to the partition of the n-gram of `size` words that begins
+ * at word `first` + i of the group. */
 static void ngram_group_partitions(const ngram_counter *counter, const ngram_group *group, size_t first,
                                    size_t size, size_t count, uint64_t *heads) {
     uint64_t partitions = counter->partitions;
@@ -82,8 +84,8 @@ static void ngram_group_partitions(const ngram_counter *counter, const ngram_gro
         heads[i] = (__uint128_t)(reciprocal * (hashes[i] & 0x7FFFFFFF)) * partitions >> 64;
 }
 
-/* Write the records of the n-grams of `size` words that end in a group, and garbage to one more.
- * Returns their end. */
+/* Write a record for each n-gram of `size` words that ends in the group, and return the end of
+ * these records. One more record after them may be overwritten with garbage. */
 static uint32_t *ngram_group_records(const ngram_counter *counter, const ngram_group *group, size_t size,
                                      size_t count, ngram_layout layout, uint32_t *record) {
     static const uint32_t empty_words[NGRAM_GROUP];
@@ -110,8 +112,9 @@ static uint32_t *ngram_group_records(const ngram_counter *counter, const ngram_g
     return record;
 }
 
-/* Write a record for each n-gram of the log, and garbage to one more. The vocabulary is sorted. Equal
- * n-grams are in the order of their documents. Returns the number of the last document. */
+/* Write a record for each n-gram of the log, and return the number of the last document. The
+ * vocabulary must be sorted. One more record after the last may be overwritten with garbage. Equal
+ * n-grams are written in the order of their documents. */
 static uint32_t ngram_make_records(const ngram_counter *counter, ngram_layout layout, uint32_t *record) {
     const ngram_log *log = &counter->log;
     uint32_t document = 0, chain = 0;

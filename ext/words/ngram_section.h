@@ -5,7 +5,8 @@
 #include "ngram_sort.h"
 #include "word_section.h"
 
-#define NGRAM_GROUP_NAME_MAX 8192 /* bytes with which a key of short words is sure to fit in a block */
+/* With a group name of up to this many bytes, a key without long words always fits in a block. */
+#define NGRAM_GROUP_NAME_MAX 8192
 
 /* The sorted records of one partition. */
 typedef struct {
@@ -14,14 +15,15 @@ typedef struct {
     ngram_layout layout;
     const ranked_word *ranked;
     const ngram_vocabulary *vocabulary;
-    uint64_t open_document; /* the number of the one that other sections may have too, or UINT64_MAX */
+    /* The number of the *open* document, of which other sections may have a part, or UINT64_MAX. */
+    uint64_t open_document;
 } ngram_run;
 
 /* A distinct n-gram. */
 typedef struct {
     const ranked_word *words[NGRAM_SIZE_MAX];
     uint32_t count, documents;
-    int is_open; /* one of its documents is the open one */
+    int is_open; /* it occurs in the open document */
 } ngram_entry;
 
 /* Combine the first records of a run into at most NGRAM_GROUP entries, and remove them from the run.
@@ -30,7 +32,8 @@ SPECIALIZED size_t ngram_take_entries(ngram_run *run, ngram_entry *entries, int 
     const ngram_layout layout = run->layout;
     const size_t width = layout.width, tail = width - 2, count = run->count;
     const uint32_t *const records = run->records;
-    /* The records and documents up to the end of each series of equal n-grams. */
+    /* For each series of equal n-grams: the running totals of records and of documents at its
+     * end. */
     uint32_t ends[NGRAM_GROUP + 1] = {0}, documents[NGRAM_GROUP + 1] = {0}, seen = 0;
     size_t distinct = 0, at = 0;
     for (const uint32_t *record = records; at < count && distinct < NGRAM_GROUP; record += width) {
@@ -57,14 +60,16 @@ SPECIALIZED size_t ngram_take_entries(ngram_run *run, ngram_entry *entries, int 
     return distinct;
 }
 
-/* Return the length of an n-gram, which is at least RANKED_LONG if it has a long word. */
+/* Return the length of an n-gram in bytes. If one of its words is too long for a `ranked_word`, the
+ * result is not exact, but at least RANKED_LONG. */
 SPECIALIZED size_t ngram_entry_length(const ngram_entry *entry, size_t size) {
     size_t length = 0;
     for (size_t i = 0; i < size; i++) length += entry->words[i]->length + !!entry->words[i]->length;
     return length - 1;
 }
 
-/* Copy an n-gram without long words, and up to 17 bytes of garbage behind it. */
+/* Copy the text of an n-gram whose words all fit in a `ranked_word`. Up to 17 bytes after the text
+ * are overwritten. */
 SPECIALIZED void ngram_entry_copy(uint8_t *to, const ngram_entry *entry, size_t size) {
     for (size_t i = 0; i < size; i++) {
         size_t length = entry->words[i]->length;
@@ -74,7 +79,8 @@ SPECIALIZED void ngram_entry_copy(uint8_t *to, const ngram_entry *entry, size_t 
     }
 }
 
-/* List the words and spaces of any n-gram, and return their number. */
+/* Fill `pieces` with the words of an n-gram and the spaces between them, and return the number of
+ * pieces. The words may have any length. */
 static size_t ngram_entry_pieces(const ngram_run *run, const ngram_entry *entry, size_t size,
                                  section_piece *pieces) {
     size_t count = 0;
@@ -99,7 +105,8 @@ ngram_write_long(section_writer *writer, const ngram_run *run, const ngram_entry
     section_pieces(writer, pieces, piece_count, count);
 }
 
-/* Write a record whose key has `group`, an n-gram and `suffix`, which can be read as 16 bytes. */
+/* Write a record whose key is `group`, the n-gram and `suffix`, in this order. 16 bytes must be
+ * readable at `suffix`, unless it is empty. */
 SPECIALIZED void ngram_write(section_writer *writer, const ngram_run *run, const ngram_entry *entry,
                              section_piece group, section_piece suffix, uint32_t count, size_t size) {
     size_t length = ngram_entry_length(entry, size), key_length = group.length + length + suffix.length;
@@ -126,7 +133,9 @@ SPECIALIZED void ngram_write_counts(section_writer *writer, ngram_run run, size_
     }
 }
 
-/* Write each distinct n-gram of a run with the records that `section_documents` gives a word. */
+/* Write one or two records for each distinct n-gram of a run: one with the number of whole
+ * documents that have it, and one with its remaining occurrences. engine/storage/sorted_runs.py
+ * describes their keys. */
 SPECIALIZED void ngram_write_documents(section_writer *writer, ngram_run run, size_t size) {
     static const uint8_t further[16] = {RUNS_FURTHER_OCCURRENCES};
     const section_piece group = writer->keys->group, none = {NULL, 0};
@@ -142,7 +151,8 @@ SPECIALIZED void ngram_write_documents(section_writer *writer, ngram_run run, si
     }
 }
 
-/* Write all n-grams of a run as one key; return whether they fit. */
+/* Write all n-grams of a run with their counts as one key (RUNS_PACKED_WORDS). Returns 0, and
+ * writes nothing, if they do not fit in a block. */
 static int ngram_write_packed(section_writer *writer, ngram_run run, size_t size) {
     uint8_t packed[PAYLOAD_MAX], *to = packed;
     const size_t taken = writer->keys->group.length + 5 * COUNT_BYTES_MAX;
@@ -184,8 +194,9 @@ static size_t ngram_count_up_to(const ngram_run *run, size_t count, uint32_t par
     return low;
 }
 
-/* Write all n-grams and clear the table, also if writing fails. The arguments are those of
- * `section_write`. */
+/* Write all n-grams as one section at `offset` of `fd`, and clear the table, even if writing fails.
+ * `parts` receives the position of each partition. Partitions are numbered from `header->partition`
+ * on. `keys` is needed if the table counts documents. */
 static count_result ngram_section_write(ngram_counter *counter, int fd, uint64_t offset,
                                         const runs_header *header, const section_keys *keys,
                                         section_part *parts) {

@@ -1,5 +1,6 @@
-/* Sorting the records of n-grams by radix, from the top of their heads down to their first fields.
- * The sort is stable, so the numbers of the documents need no pass. */
+/* Radix sort of the records of n-grams (see `ngram_layout`), from the top bits of their heads down
+ * to their first fields. The records arrive in the order of their documents, and the sort is
+ * stable, so the document numbers need no pass of their own. */
 #ifndef ENGINE_NGRAM_SORT_H
 #define ENGINE_NGRAM_SORT_H
 #include "ngram_log.h"
@@ -7,7 +8,8 @@
 #define NGRAM_DIGIT_BITS 11
 #define NGRAM_INSERTION_MAX 24
 
-/* These functions are compiled for each value of their last argument: a size or a width. */
+/* A SPECIALIZED function is always inlined. The macros below call it with a constant as its last
+ * argument, a size or a width, so that it is compiled once for each value. */
 #define SPECIALIZED static inline __attribute__((always_inline))
 #define SPECIALIZE_SIZE(value, function, ...) \
     switch (value) {                          \
@@ -43,10 +45,11 @@ ngram_insertion_sort(uint32_t *to, const uint32_t *from, size_t count, size_t wi
     }
 }
 
-/* Records that are equal down to the lowest `bits` bits of the field with index `field`. */
+/* Records that remain to be sorted. They can differ only in the lowest `bits` bits of the field or
+ * head at index `field`, and in the fields before it. */
 typedef struct {
     uint32_t *records, *scratch;
-    uint32_t *sorted; /* one of the two: where the result goes */
+    uint32_t *sorted; /* where the result goes: either `records` or `scratch` */
     size_t count, field;
     unsigned bits;
 } ngram_range;
@@ -73,7 +76,7 @@ SPECIALIZED void ngram_radix_sort(ngram_range range, const ngram_layout *layout,
         memset(ends, 0, sizeof *ends << bits);
         for (size_t i = 0; i < count; i++) ends[load_eight(keys + i * width) >> range.bits & mask]++;
     } while (ends[load_eight(keys) >> range.bits & mask] == count);
-    uint32_t large[1 << NGRAM_DIGIT_BITS], larges = 0; /* digits with too many for insertion */
+    uint32_t large[1 << NGRAM_DIGIT_BITS], larges = 0; /* buckets too large for insertion sort */
     for (uint32_t digit = 0, begin = 0; digit <= mask; digit++) {
         uint32_t records = ends[digit];
         large[larges] = digit;

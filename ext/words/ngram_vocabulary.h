@@ -1,9 +1,9 @@
 /* The vocabulary of an n-gram table: it gives each distinct word a number of 29 bits, its id.
  *
  * Words are appended to an arena, and the id of a word is its position there. A hash table finds
- * them. Each spelling is folded only once: it is kept with the id of its folded form. Each new word
- * is also looked up in a second vocabulary, that of the stop words, which is never cleared.
- */
+ * them. If case is folded, each spelling is folded only once: it is stored with the id of its
+ * folded form. Each new word is also looked up in a second vocabulary, that of the stop words,
+ * which is never cleared. */
 #ifndef ENGINE_NGRAM_VOCABULARY_H
 #define ENGINE_NGRAM_VOCABULARY_H
 #include <stdlib.h>
@@ -41,12 +41,15 @@ typedef struct {
 } vocabulary_word;
 
 typedef struct {
-    uint64_t tag;      /* a word of up to 8 bytes; else a hash whose lowest byte is 0; 0 if empty */
+    /* The word itself if it has up to 8 bytes, or else a hash whose lowest byte is 0. An empty slot
+     * has the tag 0. */
+    uint64_t tag;
     uint32_t position; /* of the spelling in the arena */
     uint32_t id;
 } vocabulary_slot;
 
-/* A word after sorting. If `length` is RANKED_LONG, it is too long for `text`, which has its id. */
+/* A word after sorting. If it is too long for `text`, then `length` is RANKED_LONG, and `text`
+ * holds the word's id. */
 #define RANKED_LONG 128
 typedef struct {
     uint8_t text[15], length;
@@ -124,7 +127,8 @@ static inline vocabulary_slot *vocabulary_find(const ngram_vocabulary *vocabular
 
 /* --- adding ----------------------------------------------------------------------------------- */
 
-/* Enter all words into empty slots. Frequent words tend to come first, and so get their homes. */
+/* Insert all words of the arena into the hash table, which must be empty. Frequent words tend to
+ * come first, and so get their home slots. */
 static void vocabulary_index(ngram_vocabulary *vocabulary) {
     for (size_t at = VOCABULARY_UNIT; at < vocabulary->used;) {
         const vocabulary_word *word = (const vocabulary_word *)(vocabulary->arena + at);
@@ -218,10 +222,11 @@ static int vocabulary_compare(const void *one_slot, const void *other_slot) {
     return order ? order : (one->length > other->length) - (one->length < other->length);
 }
 
-/* Sort the empty word and those that n-grams can contain, and replace their ids by their ranks.
- * Returns them in order, in the memory of the slots: the vocabulary must be cleared afterwards. */
+/* Sort the words that n-grams can contain, and the empty word. Replace the id of each by its
+ * *rank*, which is its position in that order. Returns the sorted words and sets `*count`. They
+ * overwrite the hash table, so the vocabulary must be cleared afterwards. */
 static const ranked_word *vocabulary_sort(ngram_vocabulary *vocabulary, size_t *count) {
-    short_slot *sorted = (short_slot *)vocabulary->slots; /* first 8 bytes, and id */
+    short_slot *sorted = (short_slot *)vocabulary->slots; /* `key`: first 8 bytes; `count`: id */
     size_t words = 1;
     sorted[0] = (short_slot){0, STOP_WORD};
     for (size_t at = VOCABULARY_UNIT; at < vocabulary->used;) {

@@ -1,8 +1,8 @@
-"""Count n-grams exactly, in bounded memory: `engine/kernels/ngrams.pyi` is its manual.
+"""Count n-grams exactly, in bounded memory. `engine/kernels/ngrams.pyi` has the details.
 
-The work is done by C headers: ngram_counter.h scans a text, ngram_vocabulary.h numbers its words,
+C headers do the work: ngram_counter.h scans a text, ngram_vocabulary.h numbers its words,
 ngram_log.h keeps these numbers, and ngram_records.h, ngram_sort.h and ngram_section.h sort, count
-and write the n-grams. Here are the arguments, the errors and the GIL.
+and write the n-grams. This file only converts arguments, raises exceptions and releases the GIL.
 """
 
 from busy_flag cimport enter, leave
@@ -164,7 +164,8 @@ cdef class NgramTable:
         return self.count(tokens, min(start, size), size, len(tokens))
 
     cdef count(self, const uint8_t *text, Py_ssize_t start, Py_ssize_t size, size_t done):
-        """Count a text; return `done`, or the position at which the table is full."""
+        """Count the n-grams of text[start:size]. Returns `done` if all were counted, or else the
+        position at which the table became full."""
         cdef count_result result
         if not 0 <= start <= size:
             raise ValueError(f"start is {start}: use 0 to {size}")

@@ -1,14 +1,14 @@
-/* Finding, hashing and counting the words of a text, for one instruction set.
+/* Finds, hashes and counts the words of a text, for one instruction set (*level*).
  *
- * Included once per level by simd_dispatch.h, which defines LEVEL(name) to give each level its own
- * names, and LEVEL_* for the instructions that it may use. simd_scan.h lists the edges of words, and
- * simd_keys.h loads a batch of them as keys; here room is reserved, and simd_slots.h adds the counts.
- */
+ * simd_dispatch.h includes this file once per level. It defines LEVEL(name) to give each level its
+ * own names, and LEVEL_* for the instructions that the level may use. simd_scan.h lists the *edges*
+ * of words, which are their start and end offsets. simd_keys.h loads a batch of words as keys, this
+ * file reserves room for them in the table, and simd_slots.h adds their counts. */
 #include "simd_keys.h"
 #include "simd_scan.h"
 #include "simd_slots.h"
 
-/* Bytes of arena that the first `count` words of counter->longer need, at most. */
+/* Set `*bytes` to the most arena space that the first `count` words of counter->longer can need. */
 static count_result LEVEL(measure_texts)(word_counter *counter, size_t count, size_t *bytes) {
     *bytes = 0;
     for (size_t i = 0; i < count; i++) {
@@ -23,7 +23,7 @@ static count_result LEVEL(measure_texts)(word_counter *counter, size_t count, si
     return COUNT_DONE;
 }
 
-/* Count `count` words, all or (when there is no room) none. */
+/* Count a batch of `count` words. If the table has no room for all of them, count none. */
 static count_result LEVEL(count_batch)(word_counter *counter, const uint8_t *text,
                                        const uint32_t *edges, size_t count, int force) {
     size_t shorts = LEVEL(split_words)(counter, text, edges, count), longer = count - shorts, bytes;
@@ -43,7 +43,8 @@ static count_result LEVEL(count_batch)(word_counter *counter, const uint8_t *tex
     return COUNT_DONE;
 }
 
-/* Count one word whose folded form has another length. */
+/* Count one *misfit*: a word that could not be case-folded in place, because that changes the
+ * length of one of its letters. */
 static count_result LEVEL(count_misfit)(word_counter *counter, const uint8_t *text, size_t length,
                                         int force) {
     uint8_t small[256], *folded = small;
@@ -56,7 +57,8 @@ static count_result LEVEL(count_misfit)(word_counter *counter, const uint8_t *te
     return result;
 }
 
-/* Return how many words to count next. Misfits are counted one at a time, and `*alone` is set. */
+/* Return how many of the next `count` words come before the first misfit (see `count_misfit`). If
+ * the very next word is a misfit, return 1 and set `*alone`. */
 static size_t LEVEL(words_until_misfit)(word_counter *counter, const uint32_t *edges, size_t count,
                                         int *alone) {
     misfit_list *misfits = &counter->misfits;
@@ -72,8 +74,8 @@ static size_t LEVEL(words_until_misfit)(word_counter *counter, const uint32_t *e
     return plain ? plain : 1;
 }
 
-/* Count words; when there is no room, fewer at a time. COUNT_FULL and COUNT_TOO_LONG leave the
- * place of the first word not counted in counter->stop. */
+/* Count `count` words, in smaller batches when the table is nearly full. After COUNT_FULL or
+ * COUNT_TOO_LONG, counter->stop has the offset of the word that was refused. */
 static count_result LEVEL(count_words)(word_counter *counter, const uint8_t *text,
                                        const uint32_t *edges, size_t count) {
     while (count) {
@@ -105,8 +107,9 @@ static count_result LEVEL(count_words)(word_counter *counter, const uint8_t *tex
 
 /* --- a text ----------------------------------------------------------------------------------- */
 
-/* Fold text[0..size). ASCII letters are folded up to the end of the last block, which is harmless:
- * folding them again changes nothing. */
+/* Fold the case of text[0..size) in place, and list in `misfits` the letters whose length would
+ * change. ASCII letters beyond `size` are folded too, up to the end of the last block of 64 bytes.
+ * That is harmless: folding them again changes nothing. */
 static __attribute__((noinline)) void
 LEVEL(fold_in_place)(uint8_t *text, size_t size, misfit_list *misfits) {
     text_window window = {0};
@@ -162,7 +165,8 @@ static count_result LEVEL(count_text_words)(word_counter *counter, uint8_t *text
     }
 }
 
-/* Count the words of the token text text[0..size), which a separator and TEXT_SLACK bytes follow. */
+/* Count the words of the token text text[0..size). A separator and TEXT_SLACK readable bytes must
+ * follow it. */
 static count_result LEVEL(count_tokens)(word_counter *counter, const uint8_t *text, size_t size) {
     uint32_t *const edges = counter->edges, *end = edges;
     uint64_t inside = 0;

@@ -1,4 +1,5 @@
-/* The instruction sets words are counted with, slowest first, and which this machine has. */
+/* Compiles simd_count.h for each instruction set (*level*), and lists the levels, slowest first,
+ * each with a test of whether this machine can run it. */
 #ifndef ENGINE_SIMD_DISPATCH_H
 #define ENGINE_SIMD_DISPATCH_H
 #include "word_counter.h"
@@ -24,7 +25,7 @@ static const uint8_t word_places[64] __attribute__((aligned(64))) = {
     22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43,
     44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63};
 
-/* For each byte, the positions of its ones, one to a byte. */
+/* For each byte value, the positions of its set bits, packed one per byte. */
 static uint64_t ones_of[256];
 /* For each mask of four lanes of 64 bits, the permutation that moves its lanes to the front. */
 static uint32_t lanes_to_front[16][8] __attribute__((aligned(32)));
@@ -38,7 +39,8 @@ __attribute__((constructor)) static void words_prepare_tables(void) {
             lanes_to_front[mask][half] = 2 * (ones_of[mask] >> 8 * (half / 2) & 255) + half % 2;
 }
 
-/* Enable more instructions for the code between the two; Clang and GCC have different pragmas. */
+/* Enable more instructions for the code between TARGET_BEGIN and TARGET_END. Clang and GCC have
+ * different pragmas for this. */
 #define PRAGMA(text) _Pragma(#text)
 #if defined(__clang__)
 #define TARGET_BEGIN(features) \

@@ -18,7 +18,8 @@ static inline int LEVEL(ones)(uint64_t mask) {
 
 /* --- stage 1: word characters ----------------------------------------------------------------- */
 
-/* Bit i: text[i] is an ASCII letter; *high, bit i: text[i] is not ASCII. */
+/* Return a mask of the ASCII letters among 64 bytes, and set `*high` to a mask of the bytes that
+ * are not ASCII. Bit i stands for text[i]. */
 #if LEVEL_AVX512
 static inline uint64_t LEVEL(ascii_letters)(const uint8_t *text, uint64_t *high) {
     __m512i bytes = _mm512_loadu_si512(text);
@@ -56,7 +57,8 @@ static inline uint64_t LEVEL(ascii_letters)(const uint8_t *text, uint64_t *high)
     return letters;
 }
 #elif LEVEL_NEON
-/* One bit per byte: each byte keeps the bit of its place in eight, then neighbours are added. */
+/* Turn 64 bytes of comparison results into a mask of 64 bits. Each byte keeps only the bit for its
+ * position modulo 8, and then neighbours are added. */
 static inline uint64_t LEVEL(mask)(const uint8x16_t are[4]) {
     const uint8x16_t places = {1, 2, 4, 8, 16, 32, 64, 128, 1, 2, 4, 8, 16, 32, 64, 128};
     uint8x16_t low = vpaddq_u8(vandq_u8(are[0], places), vandq_u8(are[1], places));
@@ -77,8 +79,9 @@ static inline uint64_t LEVEL(ascii_letters)(const uint8_t *text, uint64_t *high)
     return LEVEL(mask)(letters);
 }
 #else
-/* Eight bytes at a time in one register; the top bit of each byte is the answer for that byte, and
- * a multiplication gathers the eight answers. */
+/* Gather the top bits of the eight bytes of `tops` into one byte, with a multiplication. The
+ * portable code tests eight bytes at a time in one register, and leaves each result in the top
+ * bit. */
 static inline uint64_t LEVEL(gather)(uint64_t tops) {
     return (tops >> 7) * 0x0102040810204080u >> 56;
 }
@@ -100,7 +103,7 @@ static inline uint64_t LEVEL(ascii_letters)(const uint8_t *text, uint64_t *high)
 }
 #endif
 
-/* Bit i: text[i] belongs to a word of a token text. */
+/* Return a mask of the bytes that belong to words, among 64 bytes of a token text. */
 static inline uint64_t LEVEL(token_bytes)(const uint8_t *text) {
 #if LEVEL_AVX512
     return _mm512_cmpge_epu8_mask(_mm512_loadu_si512(text), _mm512_set1_epi8(TOKEN_BYTE_MIN));
@@ -124,8 +127,9 @@ static inline uint64_t LEVEL(token_bytes)(const uint8_t *text) {
 #endif
 }
 
-/* The bytes that begin a sequence of two bytes (110xxxxx), and of more (111xxxxx). Doubling a byte
- * brings the bit below the top one to the top, where masks are taken. */
+/* Find the UTF-8 lead bytes among 64 bytes: set `*two` to a mask of those that begin a sequence of
+ * two bytes (110xxxxx), and `*more` for longer ones (111xxxxx). Masks are taken from the top bit of
+ * each byte, and doubling a byte moves its next bit there. */
 static inline void LEVEL(leads)(const uint8_t *text, uint64_t *two, uint64_t *more) {
     uint64_t leads = 0, tall = 0;
 #if LEVEL_AVX512
@@ -170,13 +174,14 @@ static inline void LEVEL(leads)(const uint8_t *text, uint64_t *two, uint64_t *mo
     *more = tall;
 }
 
-/* Do the work of wide_words. Characters that begin at `known` have been looked up already: those at
- * `known_words` are word characters, and the caller attends to their marks.
+/* Return a mask of the bytes of all non-ASCII word characters among 64 bytes. `high` has the bytes
+ * that are not ASCII. The caller has already looked up the characters that begin at the bits of
+ * `known`. Of these, `known_words` are word characters, and the caller handles their marks.
  *
- * Pages are looked up without regard to whether a lead byte has its continuation bytes. Instead the
- * masks are compared once: continuation bytes must stand where the leads announce them. Blocks with
- * sequences of four bytes, which are rare, take the slow way; without them this has fewer registers
- * to save, which matters for prose with quotation marks. */
+ * Each character is looked up without checking that its lead byte has its continuation bytes.
+ * Instead the masks are compared once: continuation bytes must be where the lead bytes announce
+ * them. The rare blocks with a sequence of four bytes go to `text_scan_slowly`. That leaves this
+ * function fewer registers to save, which matters for prose with quotation marks. */
 static inline __attribute__((always_inline)) uint64_t
 LEVEL(look_up_rest)(const uint8_t *text, uint64_t high, text_scan *scan, uint64_t known,
                     uint64_t known_words) {
@@ -221,7 +226,7 @@ LEVEL(sparse_words)(const uint8_t *text, uint64_t high, text_scan *scan) {
 #if LEVEL_AVX2 || LEVEL_NEON
 #include "simd_window.h"
 
-/* Return whether a window is open for this block, if need be a new one. */
+/* Return whether a window (word_letters.h) is open for this block. If none is, try to open one. */
 static inline int
 LEVEL(window_ready)(text_window *window, const word_rule *rule, const uint8_t *text) {
     if (usually(window->bytes)) return 1;
@@ -230,7 +235,8 @@ LEVEL(window_ready)(text_window *window, const word_rule *rule, const uint8_t *t
     return window_open(window, rule, text, two | more);
 }
 
-/* Close a window whose characters, which begin at `known`, are less than half of the `high` bytes. */
+/* Close the window if its characters make up less than half of the block's non-ASCII bytes
+ * (`high`). `known` has the first byte of each of these characters. */
 static inline void LEVEL(window_review)(text_window *window, uint64_t known, uint64_t high) {
     if (rarely(2 * (int)window->bytes * LEVEL(ones)(known) < LEVEL(ones)(high))) window->bytes = 0;
 }
@@ -249,8 +255,8 @@ LEVEL(dense_words)(const uint8_t *text, uint64_t high, text_scan *scan) {
 }
 #endif
 
-/* Bits of the bytes of all word characters beyond ASCII in these 64 bytes. `high`: the bytes that are
- * not ASCII, at least one. */
+/* Return a mask of the bytes of all non-ASCII word characters among 64 bytes. `high` is the mask of
+ * the bytes that are not ASCII, and must not be 0. */
 static inline uint64_t LEVEL(wide_words)(const uint8_t *text, uint64_t high, text_scan *scan) {
 #if LEVEL_AVX2 || LEVEL_NEON
     if (LEVEL(ones)(high) >= WINDOW_BYTES_MIN) return LEVEL(dense_words)(text, high, scan);
@@ -258,7 +264,8 @@ static inline uint64_t LEVEL(wide_words)(const uint8_t *text, uint64_t high, tex
     return LEVEL(sparse_words)(text, high, scan);
 }
 
-/* Bits of the lead bytes in these 64 bytes of all characters beyond ASCII that folding may change. */
+/* Return a mask of the lead bytes, among 64 bytes, of the non-ASCII characters that case folding
+ * may change. */
 static inline uint64_t LEVEL(leads_to_fold)(const uint8_t *text, uint64_t high, text_window *window) {
     uint64_t two, more;
     LEVEL(leads)(text, &two, &more);
@@ -274,8 +281,9 @@ static inline uint64_t LEVEL(leads_to_fold)(const uint8_t *text, uint64_t high, 
 
 /* --- stage 2: edges ------------------------------------------------------------------------- */
 
-/* List the positions of the ones of `changes`, from `base`; the new end of the list. Writes up to
- * 64 entries, more than there are: EDGES_SLACK. */
+/* Append `base` + i to the list at `edge` for each set bit i of `changes`, and return the new end
+ * of the list. It may write up to 64 entries even if fewer bits are set; EDGES_SLACK leaves room
+ * for that. */
 static inline uint32_t *LEVEL(list_edges)(uint32_t *edge, uint64_t changes, uint32_t base) {
     int count = LEVEL(ones)(changes);
 #if LEVEL_VBMI2
@@ -306,8 +314,8 @@ static inline uint32_t *LEVEL(list_edges)(uint32_t *edge, uint64_t changes, uint
         bases = _mm256_add_epi32(bases, _mm256_set1_epi32(8));
     }
 #else
-    /* Words end after about five letters: 16 edges a block are usual, so the jumps here are on
-     * whether there are more, which can be predicted. */
+    /* Words have about five letters, so a block usually has up to 16 edges. Always write 16, and
+     * branch only on whether there are more, which is predictable. */
     uint32_t *to = edge;
     for (int i = 0; i < 16; i++, changes &= changes - 1)
         *to++ = base + (uint32_t)__builtin_ctzll(changes | (uint64_t)1 << 63);

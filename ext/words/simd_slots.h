@@ -73,7 +73,9 @@ LEVEL(probe_short)(word_table *table, uint64_t key, short_slot *home) {
     }
 }
 
-/* Like probe_short. A pair is passed as a text of 16 bytes. */
+/* Count a word of more than 8 bytes that is not in `home`, the slot it hashes to. If it is far more
+ * frequent than the word there, the two swap slots. A word of 9 to 16 bytes must be padded with
+ * zeros, and passed with the length 16. */
 static __attribute__((noinline)) void
 LEVEL(probe_long)(word_table *table, const uint8_t *text, size_t length, long_slot *home) {
     const word_pair key = pair_at(text);
@@ -97,7 +99,8 @@ LEVEL(probe_long)(word_table *table, const uint8_t *text, size_t length, long_sl
 }
 
 /* Count words of up to 8 bytes: the first `count` of counter->keys. Each slot is prefetched
- * PREFETCH_AHEAD words before it is used. The keys behind the last one are old ones, or zero. */
+ * PREFETCH_AHEAD words before it is used. That also reads keys after the last one, which are stale
+ * or zero. A word whose slot has a count below `least` is left to `probe_short`. */
 static inline __attribute__((always_inline)) void
 LEVEL(count_stamped_shorts)(word_counter *counter, size_t count, uint64_t stamp, uint64_t least) {
     word_table *table = &counter->table;
@@ -118,8 +121,10 @@ LEVEL(count_stamped_shorts)(word_counter *counter, size_t count, uint64_t stamp,
     }
 }
 
-/* Without documents, the loop has nothing left of the stamp. Far into a document few words are new to
- * it, so that a jump for these costs less than stamping all. */
+/* Count the first `count` of counter->keys, with one of three versions of the loop. If documents
+ * are not counted, the loop has no code for stamps (word_table.h). Otherwise it stamps every word,
+ * without a branch. But far into a long document, few words are new to it, so it is cheaper to
+ * branch and stamp only these. */
 static __attribute__((noinline)) void LEVEL(count_shorts)(word_counter *counter, size_t count) {
     const uint64_t stamp = counter->table.stamp;
     if (!stamp)
@@ -158,7 +163,8 @@ LEVEL(count_texts)(word_counter *counter, const uint8_t *text, size_t count) {
     long_slot *const slots = table->longs, **homes = counter->long_homes;
     const size_t mask = table->long_slots - 1;
     for (size_t next = 0; next < count + PREFETCH_AHEAD; next++) {
-        size_t soon = next - PREFETCH_AHEAD / 2, i = next - PREFETCH_AHEAD; /* huge at first */
+        /* In the first iterations, these wrap around and so exceed `count`. */
+        size_t soon = next - PREFETCH_AHEAD / 2, i = next - PREFETCH_AHEAD;
         if (next < count) {
             uint64_t hash = text_hash(text + edges[2 * next], edges[2 * next + 1] - edges[2 * next]);
             __builtin_prefetch(homes[next] = &slots[hash & mask], 1);

@@ -11,13 +11,13 @@
 #define FIELD(row) ((uint32_t)(row) & ((1u << FIELD_BITS) - 1))
 #define NOT_FOUND UINT64_MAX
 #define REPLACEMENT 0xFFFDu
-#define HAS_LOWER (1u << 15) /* a further property, which `lower_cases` gives */
+#define HAS_LOWER (1u << 15) /* one more property bit: lower case may change the character */
 #define DIRECT_CODES 0x10000u /* characters whose properties need no search */
 
 enum { CAPITAL_SIGMA = 0x3A3, FINAL_SIGMA = 0x3C2, DOTLESS_I = 0x131, LIGATURES = 0xFB00 };
 static const char *const ligature_letters[] = {"ff", "fi", "fl", "ffi", "ffl", "st", "st"};
 
-/* A buffer that grows. Once that has failed, it takes no more. */
+/* A growable buffer. If an allocation fails, `failed` is set, and the buffer never grows again. */
 typedef struct {
     uint8_t *bytes;
     size_t used, capacity;
@@ -63,7 +63,8 @@ static inline __attribute__((always_inline)) uint32_t next_code(const uint8_t **
 
 /* --- properties ------------------------------------------------------------------------------- */
 
-/* Return the last row whose leading fields are at most `key`, or the first. `rest` fields follow. */
+/* Binary search in a table of unicode_words.h. A row's key is the row without its last `rest`
+ * fields. Returns the last row whose key is at most `key`, or the first row if there is none. */
 static uint64_t row_up_to(const uint64_t *rows, size_t count, uint64_t key, int rest) {
     for (; count > 1; count -= count / 2)
         rows += rows[count / 2] >> FIELD_BITS * rest <= key ? count / 2 : 0;
@@ -95,13 +96,15 @@ static inline uint32_t properties_of(const uint16_t *direct, uint32_t code) {
 enum { SYLLABLES = 0xAC00, LEADS = 0x1100, VOWELS = 0x1161, TAILS = 0x11A7 };
 enum { LEAD_COUNT = 19, VOWEL_COUNT = 21, TAIL_COUNT = 28, SYLLABLE_COUNT = 11172 };
 
-/* Return whether a character with these properties, after one with `before`, may not be in NFC. */
+/* Return whether a text may not be in NFC where a character with `properties` follows one with the
+ * properties `before`. */
 static inline int may_need_nfc(uint32_t before, uint32_t properties) {
     return (properties & (MAY_COMPOSE | (before & IS_NONSTARTER))) != 0;
 }
 
-/* Append the parts of a character. Each is (combining class, position, character), so that sorting
- * marks is stable. Hangul syllables stay whole: composition would restore them. */
+/* Append the canonical decomposition of a character to `parts`. Each part is a 64-bit number with
+ * the fields (combining class, position, character), so that sorting the marks is stable. Hangul
+ * syllables are not decomposed, since composition would restore them. */
 static void decompose(const uint16_t *direct, uint32_t code, token_buffer *parts) {
     uint64_t row = code < 0xC0 ? NOT_FOUND : find_row(decompositions, ROWS(decompositions), code, 2);
     if (row != NOT_FOUND) {
@@ -115,7 +118,7 @@ static void decompose(const uint16_t *direct, uint32_t code, token_buffer *parts
     buffer_put(parts, &part, sizeof part);
 }
 
-/* Return the character that two make together, or 0. */
+/* Return the canonical composition of two characters, or 0 if there is none. */
 static uint32_t compose(uint32_t first, uint32_t second) {
     uint32_t syllable = first - SYLLABLES;
     if (first - LEADS < LEAD_COUNT && second - VOWELS < VOWEL_COUNT)
@@ -191,7 +194,7 @@ static int begins_cased(const uint16_t *direct, const uint8_t *at, const uint8_t
 }
 
 /* Append a text in lower case, as Python's str.lower gives it, except that İ is i, and that Latin
- * ligatures become their letters. Returns the properties that any of its characters has. */
+ * ligatures become their letters. Returns the union of the properties of its characters. */
 static uint32_t put_lower(const uint16_t *direct, const uint8_t *at, const uint8_t *end, int turkic,
                           token_buffer *out) {
     uint32_t all = 0, after_cased = 0;

@@ -1,9 +1,9 @@
-/* Replacing the words of a token text, such as by their stems.
+/* Replaces the words of a token text, for example by their stems.
  *
- * A callback finds the replacement of each new *form*, and a hash table keeps both. Most pairs fit
- * into their slot, so that no jump depends on their lengths; the others lie in an arena. Words are
- * handled in batches, so that the processor fetches many slots at the same time.
- */
+ * A *form* is a distinct word of the input. A callback finds the replacement of each new form, and
+ * a hash table caches the two. Most forms fit in their slot together with their replacement, so
+ * that no branch depends on their lengths. The others are kept in an arena. Words are handled in
+ * batches, so that the processor fetches many slots at the same time. */
 #ifndef ENGINE_TOKEN_FORMS_H
 #define ENGINE_TOKEN_FORMS_H
 #include "ngram_levels.h"
@@ -19,7 +19,8 @@
 /* Append the replacement of a form to `out`, or nothing to keep it. Returns -1 after an error. */
 typedef int form_callback(void *owner, const uint8_t *form, size_t length, token_buffer *out);
 
-/* A short form with zeros behind it, or a hash of a long one and then all ones. */
+/* The key of a form in the hash table. A form of up to INLINE_BYTES is its own key, padded with
+ * zeros. For a longer one, `low` is a hash and `high` is all ones. */
 typedef struct {
     uint64_t low, high;
 } form_key;
@@ -30,15 +31,16 @@ typedef struct {
     uint8_t length;             /* of the replacement, or IN_ARENA; 0 if the slot is empty */
 } form_slot;
 
-/* In the arena, the form and its replacement follow this. */
+/* Header of an entry in the arena. The bytes of the form and of its replacement follow it. */
 typedef struct {
     size_t form_length, length;
 } form_entry;
 
 typedef struct {
     form_slot *slots;
-    size_t slot_count, forms; /* a power of two, of which at most 3/4 are used */
-    size_t memory;            /* half of it for the slots, and the rest for growing and the arena */
+    /* `slot_count` is a power of two; at most 3/4 of the slots are used */
+    size_t slot_count, forms;
+    size_t memory; /* budget: half for the slots, the rest for growing and the arena */
     token_buffer arena, out;
     ngram_list_edges *list_edges;
     form_callback *replace;
@@ -66,7 +68,7 @@ static inline uint64_t form_mix(uint64_t one, uint64_t other) {
     return (uint64_t)product ^ (uint64_t)(product >> 64);
 }
 
-/* Return the key of a form, behind which 16 bytes can be read. */
+/* Return the key of a form. The form must be followed by 16 readable bytes. */
 static inline form_key form_key_of(const uint8_t *form, size_t length) {
     static const uint64_t ones_then_zeros[4] = {UINT64_MAX, UINT64_MAX, 0, 0};
     form_key key, mask;
@@ -99,7 +101,8 @@ static inline const uint8_t *form_in_arena(const form_cache *cache, const form_s
     return cache->arena.bytes + position + sizeof *entry;
 }
 
-/* Return the slot of a form, or the empty slot where it belongs; with length 0, always that. */
+/* Return the slot of a form, or the empty slot where it belongs. If `length` is 0, compare nothing,
+ * and return the first empty slot for `key`. */
 static form_slot *form_find(const form_cache *cache, form_key key, const uint8_t *form, size_t length) {
     for (size_t at = form_home(cache, key);; at++) {
         form_slot *slot = &cache->slots[at & (cache->slot_count - 1)];
@@ -112,7 +115,8 @@ static form_slot *form_find(const form_cache *cache, form_key key, const uint8_t
     }
 }
 
-/* Move the forms into a larger table, if the memory allows one. Returns whether it does. */
+/* Move the forms into a larger table. Returns 0, and changes nothing, if there is no memory for
+ * one. */
 static int form_cache_grow(form_cache *cache) {
     form_slot *old = cache->slots;
     size_t old_count = cache->slot_count, count = old_count * (old_count < FORM_SLOTS_LARGE ? 4 : 2);
@@ -151,7 +155,8 @@ static void form_keep(form_cache *cache, form_key key, const uint8_t *form, cons
 
 /* --- replacing -------------------------------------------------------------------------------- */
 
-/* Append the replacement of any form to `out`. Returns -1 if the callback has failed. */
+/* Append the replacement of a form to `cache->out`. This is the slow path, which also handles long
+ * and new forms. Returns -1 if the callback has failed. */
 static __attribute__((noinline)) int replace_form(form_cache *cache, form_key key, const uint8_t *form,
                                                   size_t length) {
     token_buffer *out = &cache->out;
@@ -186,7 +191,7 @@ static int replace_batch(form_cache *cache, const uint8_t *text, const uint32_t 
     }
     token_buffer *out = &cache->out;
     for (size_t i = 0; i < count; i++, edges += 2) {
-        if (!buffer_room(out, 32 * (count - i))) return 0; /* the caller sees that it has failed */
+        if (!buffer_room(out, 32 * (count - i))) return 0; /* the caller checks `out->failed` */
         const form_slot *slots = cache->slots;
         const size_t mask = cache->slot_count - 1;
         uint8_t *to = out->bytes + out->used;

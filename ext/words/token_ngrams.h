@@ -20,15 +20,15 @@ typedef struct {
     size_t stop_mask;
 } ngram_rule;
 
-/* The words since the last break, as far as an n-gram can reach. */
+/* A *chain*: the last words since the last break or stop word, as many as an n-gram can have. */
 typedef struct {
     token_word words[CHAIN_MAX];
     size_t count;
     int line_is_blank;
-    int is_complete; /* no text before could change the next n-grams */
+    int is_complete; /* more text before the scanned one could not change the next n-grams */
 } ngram_chain;
 
-/* Return the slot that has a stop word, or the empty one for it. */
+/* Return the slot of `word` in the table of stop words, or the empty slot where it belongs. */
 static inline token_word *stop_word_slot(const ngram_rule *rule, token_word word) {
     size_t at = rule->stop_mask ? fnv_continue(FNV_BASIS, word.bytes, word.length) : 0;
     for (;; at++) {
@@ -46,8 +46,9 @@ static inline void put_chain(const ngram_chain *chain, size_t size, uint8_t spac
     }
 }
 
-/* Continue a chain through text[at..end), and append the n-grams whose last word begins at `first` or
- * later. Returns the position at which a piece was full, or `end`. */
+/* Scan the token text text[at..end), adding its words to `chain`, and append to `out` the n-grams
+ * whose last word begins at `first` or later. Stops early once `out` has NGRAM_PIECE_BYTES. Returns
+ * the position at which it stopped. */
 static size_t put_ngrams(const ngram_rule *rule, ngram_chain *chain, const uint8_t *text, size_t at,
                          size_t first, size_t end, token_buffer *out) {
     while (at < end && out->used < NGRAM_PIECE_BYTES) {

@@ -1,22 +1,26 @@
-/* Turning a text into a token text.
+/* Turns a text into a token text (token_text.h).
  *
- * In most text, whether a character belongs to a word follows from its two neighbours, and the token
- * text has the same length. So a vector of it is copied at a time, with zeros in place of the ASCII
- * that is no letter or digit. Then the *odd* characters are corrected: those beyond ASCII, and the
- * punctuation that may join two words. If that is not enough, token_segments.h does the whole span.
- * For n-grams, only spaces become zeros, and the other bytes between words become their marks.
- */
+ * In most text, whether a character belongs to a word depends only on it and its two neighbours,
+ * and the token text has the same length as the text. So the text is copied one vector at a time,
+ * with zeros in place of the ASCII characters that are not letters or digits. Then the *odd*
+ * characters are corrected one by one: those beyond ASCII, and punctuation that may join two words.
+ * If one cannot be corrected, token_segments.h redoes the whole *span*, the text between two
+ * spaces.
+ *
+ * For n-grams, only spaces become zeros. The other bytes between words become the marks of
+ * token_text.h. */
 #ifndef ENGINE_TOKEN_SCAN_H
 #define ENGINE_TOKEN_SCAN_H
 #include "token_segments.h"
 
-#define VECTOR_BEHIND 2       /* bytes that are read before a vector ... */
-#define VECTOR_REACH (32 + 8) /* ... and from its beginning */
+#define VECTOR_BEHIND 2       /* bytes that are read before the start of a vector */
+#define VECTOR_REACH (32 + 8) /* bytes that are read from the start of a vector on */
 #define RULE_PROPERTIES (KIND_MASK | IS_LETTER | IN_DICTIONARY | MAY_COMPOSE | IS_JOINER)
 #define PLAIN_LETTER (KIND_LETTER | IS_LETTER)
 #define UNKNOWN (KIND_MASK | MAY_COMPOSE) /* properties that no shortcut accepts */
 
-/* Return the properties of a character of up to three bytes, or else UNKNOWN. */
+/* Decode the character at `at` into `*code` and its length `*bytes`, and return its properties.
+ * Returns UNKNOWN if it is malformed or has four bytes. */
 static inline __attribute__((always_inline)) uint32_t
 peek(const tokenizer *self, const uint8_t *at, uint32_t *code, size_t *bytes) {
     uint32_t word = text_word(at);
@@ -33,8 +37,9 @@ peek(const tokenizer *self, const uint8_t *at, uint32_t *code, size_t *bytes) {
 
 #define MOVED_BYTES_MAX 32
 
-/* Replace the copy `to` of a curly quote in a word by an apostrophe. That is two bytes shorter, so the
- * beginning of the word moves to the right. Returns whether that beginning was short enough. */
+/* Replace the curly quote at `to`, inside a word of the output, by an ASCII apostrophe. That is two
+ * bytes shorter, so the part of the word before it moves two bytes to the right. Returns 0 if that
+ * part has more than MOVED_BYTES_MAX bytes. */
 static inline int straighten(const tokenizer *self, uint8_t *to) {
     const uint8_t *first = self->out.bytes + self->out.used;
     to[2] = '\'';
@@ -46,8 +51,9 @@ static inline int straighten(const tokenizer *self, uint8_t *to) {
     return 1;
 }
 
-/* Correct the copy `to` of an odd character that follows one with the properties `before`. Returns
- * whether that was possible. */
+/* Correct the output at `to` for the character at `at`, which the vector copy cannot handle: change
+ * its case, keep it as part of a word, or replace it by separators. `before` has the properties of
+ * the previous character. Returns 0 if the span must be left to `put_span` instead. */
 static inline __attribute__((always_inline)) int
 correct(tokenizer *self, const uint8_t *at, uint8_t *to, uint32_t code, size_t bytes,
         uint32_t properties, uint32_t before, int for_ngrams) {
@@ -62,7 +68,8 @@ correct(tokenizer *self, const uint8_t *at, uint8_t *to, uint32_t code, size_t b
         uint32_t its_code, kind = before & KIND_MASK;
         size_t its_bytes;
         uint32_t next = peek(self, at + bytes, &its_code, &its_bytes) & KIND_MASK;
-        if (kind == KIND_EXTEND) kind = KIND_LETTER; /* other marks have not come this far */
+        /* a mark after a non-letter has already stopped the copy */
+        if (kind == KIND_EXTEND) kind = KIND_LETTER;
         if (plain == KIND_CONNECTOR) joins = (1u << kind | 1u << next) & ALPHANUMERIC;
         if (plain == KIND_CONNECTOR && !joins) return 0;
         if (code == '_') self->seen.italics += !(1u << kind & ALPHANUMERIC && 1u << next & ALPHANUMERIC);
@@ -78,8 +85,9 @@ correct(tokenizer *self, const uint8_t *at, uint8_t *to, uint32_t code, size_t b
     return 1;
 }
 
-/* Define a function that copies text from `at` to `to`, and returns where it has stopped: behind
- * `stop`, or at a character that it cannot correct. `BITS` gives one bit for each byte of a mask. */
+/* Define a function that copies text from `at` to `to` as token text, WIDTH bytes at a time. It
+ * returns where it has stopped: at or after `stop`, or at a character that it cannot correct.
+ * `BITS` turns a vector of comparison results into a mask with one bit for each byte. */
 #define DEFINE_COPY_PLAIN(name, WIDTH, BITS, FOR_NGRAMS)                                           \
     static const uint8_t *name(tokenizer *self, const uint8_t *at, const uint8_t *stop,            \
                                uint8_t *to) {                                                      \
@@ -163,8 +171,8 @@ typedef const uint8_t *token_copy(tokenizer *, const uint8_t *at, const uint8_t 
 
 static inline int is_line_space(uint8_t byte) { return byte == ' ' || (byte != '\n' && byte - 9u < 5); }
 
-/* Append the token text of text[start..end), which begins and ends outside of a span. All of
- * text[0..size) can be read. */
+/* Append the token text of text[start..end) to `self->out`. Neither end may lie inside a span,
+ * which is a text without ASCII spaces or controls. All of text[0..size) must be readable. */
 static void tokenize(tokenizer *self, const uint8_t *text, size_t start, size_t end, size_t size,
                      token_vectors vectors) {
     token_copy *copy = vectors == VECTORS_AVX2 ? copy_plain_avx2 : copy_plain_portable;

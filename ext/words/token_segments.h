@@ -1,18 +1,24 @@
-/* Turning one *span*, a text between ASCII spaces or controls, into a token text, character by
- * character. No rule looks beyond a span. Word boundaries are those of UAX #29, with the change of
- * ICU's root rules that Hangul syllables only join each other. */
+/* Turns one *span*, a text between ASCII spaces or controls, into a token text, character by
+ * character. No rule looks beyond a span.
+ *
+ * A *segment* is the text between two word boundaries. The boundaries are those of UAX #29, whose
+ * rules are called WB1, WB2 and so on. As in ICU's root rules, Hangul syllables only join each
+ * other. */
 #ifndef ENGINE_TOKEN_SEGMENTS_H
 #define ENGINE_TOKEN_SEGMENTS_H
 #include "token_typography.h"
 
-#define TOKEN_DEFERRED 3 /* stands for the next line of `deferred`, until a dictionary has split that */
+/* Placeholder in the output for a span that a dictionary must split. The span itself is kept as a
+ * line of `deferred`. */
+#define TOKEN_DEFERRED 3
 
 typedef enum { CASE_KEEP, CASE_FOLD, CASE_LOWER, CASE_LOWER_TURKIC } token_case;
 
-/* Numbers of the places in a text at which the rule "prose" matters. Some are counted twice. */
+/* Counts of the places in a text at which the rule "prose" makes a difference. They are estimates:
+ * a place in a span that is scanned again counts again. */
 typedef struct {
     size_t straight, curly; /* apostrophes inside a word */
-    size_t articles;        /* those of them that follow the word l */
+    size_t articles;        /* apostrophes that follow the word l, as in l'eau */
     size_t italics;         /* underscores at an end of a word */
 } typography_counts;
 
@@ -38,7 +44,7 @@ static inline void count_apostrophe(tokenizer *self, uint32_t code, int follows_
     self->seen.articles += follows_l & (code == '\'' || is_curly_quote(code));
 }
 
-/* Append a text in the tokenizer's case. */
+/* Append a text to the output, with its case changed as `letter_case` requires. */
 static void put_cased(tokenizer *self, const uint8_t *at, const uint8_t *end) {
     token_buffer *out = &self->out, *lowered = &self->lowered;
     size_t size = (size_t)(end - at), before = out->used;
@@ -59,7 +65,8 @@ static void put_cased(tokenizer *self, const uint8_t *at, const uint8_t *end) {
     }
 }
 
-/* Append a segment whose characters together have the properties `all`. */
+/* Append a segment to the output as a word, if it is one. Otherwise append a mark if n-grams need
+ * one. `all` is the union of the properties of the segment's characters. */
 static void put_segment(tokenizer *self, const uint8_t *at, const uint8_t *end, uint32_t all) {
     if (all & IS_LETTER || (all & IS_NUMBER && self->keeps_numbers)) {
         while (end - at > 3 && text_ends_with_joiner(end)) end -= 3;
@@ -79,7 +86,8 @@ static void put_segment(tokenizer *self, const uint8_t *at, const uint8_t *end, 
 #define ALPHANUMERIC (ANY_LETTER | KINDS(NUMERIC))
 #define IGNORED (KINDS(EXTEND) | KINDS(ZWJ))
 
-/* The kinds that continue a segment after each kind: WB5, WB7a, WB8 to WB10, WB13 to WB13b, WB15. */
+/* For each kind of character, the set of kinds that may follow it in the same segment. These are
+ * the rules WB5, WB7a, WB8 to WB10, WB13 to WB13b and WB15. */
 static const uint32_t joins_after[KIND_MASK + 1] = {
     [KIND_LETTER] = ALPHANUMERIC | KINDS(CONNECTOR),
     [KIND_HEBREW] = ALPHANUMERIC | KINDS(CONNECTOR) | KINDS(APOSTROPHE),
@@ -90,7 +98,9 @@ static const uint32_t joins_after[KIND_MASK + 1] = {
     [KIND_REGION] = KINDS(REGION),
 };
 
-/* Return the kinds that `middle` joins to the kind `before`: WB6, WB7, WB7b, WB7c, WB11, WB12. */
+/* Return the set of kinds that continue a segment after a character of the kind `before` and one of
+ * the kind `middle`, as "t" does in "don't". These are the rules WB6, WB7, WB7b, WB7c, WB11 and
+ * WB12. */
 static inline uint32_t joins_across(uint32_t before, uint32_t middle) {
     const uint32_t both = KINDS(APOSTROPHE) | KINDS(MID_BOTH);
     if (1u << before & ANY_LETTER && 1u << middle & (both | KINDS(MID_LETTER))) return ANY_LETTER;
@@ -98,7 +108,8 @@ static inline uint32_t joins_across(uint32_t before, uint32_t middle) {
     return before == KIND_HEBREW && middle == KIND_QUOTE ? KINDS(HEBREW) : 0;
 }
 
-/* Return the bit of the first kind in a text that WB4 does not ignore, or 0. */
+/* Return 1 << kind for the first character of a text that rule WB4 does not ignore, or 0 if there
+ * is none. */
 static uint32_t next_kind(const tokenizer *self, const uint8_t *at, const uint8_t *end) {
     while (at < end) {
         uint32_t bit = 1u << (properties_of(self->direct, next_code(&at, end)) & KIND_MASK);
@@ -109,7 +120,9 @@ static uint32_t next_kind(const tokenizer *self, const uint8_t *at, const uint8_
 
 typedef enum { SPAN_DONE, SPAN_NOT_NORMAL, SPAN_NEEDS_DICTIONARY } span_result;
 
-/* Append the segments of a span, unless it turns out to need another step first. */
+/* Append the segments of a span. Stops early if the span must first be normalized or split by a
+ * dictionary; the caller then discards the partial output. `is_normal` means that the span is
+ * already normalized. */
 static span_result put_segments(tokenizer *self, const uint8_t *at, const uint8_t *end, int is_normal) {
     const uint8_t *begin = at;
     uint32_t all = 0, last = 0;            /* properties of the segment, and of its last character */
@@ -191,8 +204,9 @@ static void put_span(tokenizer *self, const uint8_t *at, const uint8_t *end) {
     buffer_put(&self->deferred, "\n", 1);
 }
 
-/* Append a token text with the segments of its deferred spans. Each segment is followed by a tab, and
- * each span by the segment "\n". */
+/* Append the token text from `at` to `end`, and replace each TOKEN_DEFERRED in it by the words of
+ * the next deferred span. `segments` has these spans as the dictionary has split them: a tab
+ * follows each segment, and the segment "\n" ends each span. */
 static void put_deferred(tokenizer *self, const uint8_t *at, const uint8_t *end,
                          const uint8_t *segments, const uint8_t *segments_end) {
     for (const uint8_t *mark; (mark = memchr(at, TOKEN_DEFERRED, (size_t)(end - at))); at = mark + 1) {

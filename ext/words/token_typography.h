@@ -40,8 +40,9 @@ static const uint8_t *name_end(const uint16_t *direct, const uint8_t *at, const 
     return at;
 }
 
-/* Copy a name without the underscores at its ends, and return the end of the copy. If only one end has
- * them, as in _any_body, the italics end inside the word, so the inner underscores are removed too. */
+/* Copy a run of letters, digits, marks and underscores without the underscores at its ends, and
+ * return the end of the copy. If only one end has them, as in _any_body, the italics end inside the
+ * word, so the inner underscores are removed too. */
 static uint8_t *copy_without_italics(const uint8_t *at, const uint8_t *end, uint8_t *to) {
     int keeps_inner = (at[0] == '_') == (end[-1] == '_');
     while (at < end && at[0] == '_') at++;
@@ -51,8 +52,9 @@ static uint8_t *copy_without_italics(const uint8_t *at, const uint8_t *end, uint
     return to;
 }
 
-/* Rewrite a normalized text in place. French sets a narrow no-break space before ! and ?, which
- * Unicode takes for a part of the word; it becomes an ordinary no-break space. */
+/* Rewrite a normalized text in place: make all apostrophes ASCII, and remove the underscores of
+ * italics. Also turn each narrow no-break space into an ordinary no-break space. French puts a
+ * narrow one before ! and ?, and Unicode would count it as part of the word. */
 static void simplify_typography(const uint16_t *direct, token_buffer *text) {
     const uint8_t *at = text->bytes, *end = at + text->used;
     uint8_t *to = text->bytes;
@@ -82,7 +84,8 @@ typedef struct {
     size_t count;
 } elision_list;
 
-/* Return a number for a short word that is the same in both cases of ASCII letters, and of ç. */
+/* Pack a word of up to ELISION_BYTES_MAX bytes into a number, ignoring the case of ASCII letters
+ * and of ç. */
 static inline uint64_t elision_key(const uint8_t *word, size_t length) {
     uint64_t key = 0;
     for (size_t i = 0; i < length; i++) key = key << 8 | word[i] | 0x20;
@@ -97,8 +100,9 @@ static inline int is_elided(const elision_list *list, const uint8_t *word, const
     return 0;
 }
 
-/* In a token text, replace an apostrophe by a separator if one of the words `before` begins its word,
- * or one of the words `after` ends it. */
+/* Split the words of a token text at elisions. An apostrophe becomes a separator if the part of the
+ * word before it is in the list `before`, as in l'eau, or the part after it is in the list
+ * `after`. */
 static void split_elisions(const elision_list *before, const elision_list *after, uint8_t *text,
                            size_t size) {
     uint8_t *end = text + size;

@@ -1,8 +1,9 @@
-"""Find the words and n-grams of a text: `engine/kernels/tokens.pyi` is its manual.
+"""Find the words and n-grams of a text. `engine/kernels/tokens.pyi` has the details.
 
-The work is done by C headers: token_scan.h copies plain text, token_segments.h applies the rules to
-all other text, token_characters.h normalizes it, token_typography.h has the rule "prose",
-token_forms.h replaces the words, and token_ngrams.h joins them.
+C headers do the work: token_scan.h is the fast path for ordinary text, token_segments.h applies
+Unicode's word boundaries to all other text, and token_characters.h normalizes characters.
+token_typography.h implements the rule "prose", token_forms.h replaces words, for example by their
+stems, and token_ngrams.h joins words into n-grams.
 """
 
 from busy_flag cimport enter, leave
@@ -98,7 +99,8 @@ cdef enum:
 
 
 cdef int empty(token_buffer *buffer) except -1:
-    """Empty a buffer, and free a large one. Raises MemoryError if it could not take all."""
+    """Empty a buffer, and free its memory if that is large. Raises MemoryError if an earlier append
+    to the buffer has failed."""
     cdef bint failed = buffer.failed
     buffer.used = 0
     if failed or buffer.capacity > KEPT_BYTES_MAX:
@@ -110,7 +112,7 @@ cdef int empty(token_buffer *buffer) except -1:
 
 
 cdef bytes take(token_buffer *buffer, size_t padding):
-    """Return the content of a buffer with zeros behind it, and empty it."""
+    """Return the content of a buffer followed by `padding` zero bytes, and empty the buffer."""
     cdef bytes content = None
     if buffer_room(buffer, 0):
         memset(buffer.bytes + buffer.used, 0, padding)

@@ -1,4 +1,5 @@
-/* Counter of the words of files: a table, scratch for one batch, a buffer, the level chosen. */
+/* The state of a word count: the table, scratch space for one batch of words, an I/O buffer, and
+ * the functions for the chosen instruction set (*level*). */
 #ifndef ENGINE_WORD_COUNTER_H
 #define ENGINE_WORD_COUNTER_H
 #include <stdint.h>
@@ -7,15 +8,16 @@
 #include "word_letters.h"
 #include "word_table.h"
 
-#define EDGES 2048u     /* listed before their words are counted: fits the first-level cache */
-#define EDGES_SLACK 128 /* what one block of 64 bytes may add, and write beyond */
-#define WORDS_LEAST 128 /* fewer at a time are not worth their while: then the table is full */
+#define EDGES 2048u     /* word starts and ends in a batch, which fits the first-level cache */
+#define EDGES_SLACK 128 /* extra edges that the last block of 64 bytes may add or overwrite */
+#define WORDS_LEAST 128 /* the table counts as full if a batch this small does not fit */
 #define LONG_DOCUMENT_WORDS ((uint64_t)1 << 20)
 #define PREFETCH_AHEAD 32 /* words; at most EDGES_SLACK / 2 */
 
 #define CHUNK_BYTES ((size_t)256 << 10) /* read at a time: in cache when its words are counted */
-#define BUFFER_BYTES ((size_t)1 << 20)  /* for reading, and for writing sections ... */
-/* ... or, in a small budget, what reading needs: a chunk behind one with a word's beginning. */
+#define BUFFER_BYTES ((size_t)1 << 20)  /* for reading text, and for writing sections */
+/* The buffer's size under a small budget. It is what reading needs: one chunk, after another one in
+ * which a word has begun. */
 #define BUFFER_BYTES_MIN memory_round(2 * CHUNK_BYTES + 2 * TEXT_SLACK)
 
 typedef enum {
@@ -35,10 +37,11 @@ struct word_counter {
     word_table table;
     word_count_text *count_text_words; /* of the level */
     uint64_t words;                    /* counted since the table was last empty */
-    uint64_t documents;                /* that have ended since then */
-    uint64_t earlier_words;            /* of these documents */
-    uint64_t malformed_ranges;         /* counted since then, with bytes that are not UTF-8 */
-    int malformed;                     /* the range being counted is one */
+    uint64_t documents;                /* ended since the table was last empty */
+    uint64_t earlier_words;            /* the words of these ended documents */
+    /* Ranges of text with bytes that are not UTF-8, since the table was last empty. */
+    uint64_t malformed_ranges;
+    int malformed;                     /* the current range has bytes that are not UTF-8 */
     uint64_t stop; /* after COUNT_FULL and COUNT_TOO_LONG: where the word in question begins */
     int error;     /* after COUNT_ERRNO */
     int fold_case;
@@ -56,7 +59,8 @@ struct word_counter {
     long_slot *long_homes[EDGES / 2 + EDGES_SLACK];
 };
 
-/* The buffer, with room for at least `bytes` and TEXT_SLACK; what it held stays. */
+/* Grow the buffer, keeping its content, until it has room for `bytes` and TEXT_SLACK. Returns 0 if
+ * there is no memory. */
 __attribute__((unused))
 static int word_counter_room(word_counter *counter, size_t bytes) {
     if (usually(bytes + TEXT_SLACK <= counter->buffer_bytes)) return 1;
@@ -79,7 +83,7 @@ static void word_counter_close(word_counter *counter) {
     memory_unmap(counter, size);
 }
 
-/* NULL if the system has no memory. */
+/* Create a counter. Returns NULL if the system has no memory. */
 __attribute__((unused))
 static word_counter *word_counter_open(size_t budget, uint32_t partitions, int fold_case,
                                        const word_rule *rule, size_t chunk,
@@ -101,7 +105,8 @@ static word_counter *word_counter_open(size_t budget, uint32_t partitions, int f
     return NULL;
 }
 
-/* Reset the totals of an emptied table; a buffer that one long word made large is given back. */
+/* Reset the totals after the table was emptied. If a long word has enlarged the buffer, shrink
+ * it. */
 static void word_counter_reset(word_counter *counter) {
     counter->words = counter->documents = counter->earlier_words = counter->malformed_ranges = 0;
     if (counter->buffer_bytes > BUFFER_BYTES) {
@@ -116,7 +121,9 @@ static void word_counter_clear(word_counter *counter) {
     word_counter_reset(counter);
 }
 
-/* Count the words of the token text text[start..size) and their documents. Sets counter->stop. */
+/* Count the words of the token text text[start..size), and for each word the documents that have
+ * it. After COUNT_FULL or COUNT_TOO_LONG, counter->stop has the offset at which counting
+ * stopped. */
 static inline count_result word_counter_add_tokens(word_counter *counter, word_count_tokens *level,
                                                    const uint8_t *text, size_t start, size_t size) {
     word_table *table = &counter->table;

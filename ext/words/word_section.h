@@ -1,9 +1,10 @@
-/* Writing a table as one section of a run file: blocks of kind 1, by partition, each in order.
+/* Writes a table of words as one section of a run file: for each partition, blocks of the kind
+ * RUNS_KIND_COUNTS with its words in sorted order.
  *
  * engine/storage/sorted_runs.py documents the format. Blocks are built in the counter's buffer and
- * written to the file about a megabyte at a time. Only a record that fills more than a block by itself goes
- * from the arena straight to the file, so a word of any length takes no memory to write.
- */
+ * written to the file about a megabyte at a time. Only a record that fills more than a block by
+ * itself goes from the arena straight to the file, so a word of any length takes no memory to
+ * write. */
 #ifndef ENGINE_WORD_SECTION_H
 #define ENGINE_WORD_SECTION_H
 #include <errno.h>
@@ -24,20 +25,22 @@ typedef struct {
     size_t length;
 } section_piece;
 
-/* The keys of a table that counts documents; engine/storage/sorted_runs.py describes them. Both
- * pieces have 16 readable bytes behind them. */
+/* What a table that counts documents adds to its words to form the keys of a run file, which
+ * engine/storage/sorted_runs.py describes. Both pieces must be followed by 16 readable bytes. */
 typedef struct {
     section_piece group;    /* comes before each word */
-    section_piece document; /* comes behind the words of the current document; empty if it is whole */
+    /* Follows each word of the current document, if other sections may have a part of that
+     * document. Otherwise it is empty. */
+    section_piece document;
     int packs;              /* the words may be written as one key, if they fit into a block */
 } section_keys;
 
 typedef struct {
     int fd;
-    uint64_t offset; /* of the file, at which buffer[0] goes */
+    uint64_t offset; /* file offset at which buffer[0] will be written */
     uint8_t *buffer;
     size_t room;  /* bytes of the buffer that may be used */
-    size_t used;  /* of them */
+    size_t used;  /* bytes of the buffer that are filled */
     size_t block; /* where the block being built begins */
     runs_header header;
     const section_keys *keys; /* NULL unless the table counts documents */
@@ -75,7 +78,7 @@ static void section_begin_block(section_writer *writer) {
     writer->header.records = 0;
 }
 
-/* End the block being built; one without records is taken back. */
+/* Finish the current block. If it has no records, remove it from the buffer. */
 static void section_end_block(section_writer *writer) {
     runs_header *header = &writer->header;
     uint8_t *block = writer->buffer + writer->block;
@@ -96,7 +99,8 @@ static uint8_t *put_uvarint(uint8_t *to, uint64_t value) {
     return to;
 }
 
-/* Room for one more record of up to `size` bytes, in this block or the next. */
+/* Return where to write one more record of up to `size` bytes. Begins a new block if the current
+ * one lacks the room. */
 static uint8_t *section_record(section_writer *writer, size_t size) {
     if (rarely(writer->used - writer->block + size > RUNS_BLOCK_BYTES)) {
         section_end_block(writer);
@@ -115,8 +119,8 @@ static void section_short(section_writer *writer, const short_slot *slot) {
     writer->used = (size_t)(put_uvarint(record + 1 + length, slot->count) - writer->buffer);
 }
 
-/* Write a record that no block of the usual size can hold as a block of its own. Its key has
- * `length` bytes, and is the concatenation of `pieces`. */
+/* Write a record that is too large for a normal block, as a block of its own. Its key has `length`
+ * bytes, and is the concatenation of `pieces`. */
 static void section_huge(section_writer *writer, const section_piece *pieces, size_t piece_count,
                          size_t length, uint64_t count) {
     uint8_t before[COUNT_BYTES_MAX], behind[COUNT_BYTES_MAX];
@@ -164,8 +168,9 @@ section_pieces(section_writer *writer, const section_piece *pieces, size_t piece
     writer->used = (size_t)(put_uvarint(to, count) - writer->buffer);
 }
 
-/* Write a record with the first `size` bytes of three pieces, which have less than 128 together, and
- * can be read in multiples of 16. Returns its end, or `to` if the count is 0. */
+/* Write a record whose key is the first `size` bytes of three concatenated pieces. Returns its end,
+ * or `to` if `count` is 0, which discards the record. The pieces must total less than 128 bytes.
+ * They are copied 16 bytes at a time, so both they and `to` need slack. */
 static inline uint8_t *section_small(uint8_t *to, const section_piece *pieces, size_t size, uint64_t count) {
     uint8_t *at = to;
     *at++ = (uint8_t)size;
@@ -176,7 +181,9 @@ static inline uint8_t *section_small(uint8_t *to, const section_piece *pieces, s
     return count ? at : to;
 }
 
-/* Write the one or two records of a word whose documents were counted. */
+/* Write the records of a word whose documents were counted: one with the number of whole documents
+ * that have the word, and one with its remaining occurrences. A record with the count 0 is left
+ * out. `count` is the packed count of the word's slot (word_table.h). */
 static void section_documents(section_writer *writer, section_piece word, uint64_t count) {
     static const uint8_t further[16] = {RUNS_FURTHER_OCCURRENCES};
     const section_keys *keys = writer->keys;
@@ -214,7 +221,8 @@ static void section_long(section_writer *writer, const long_slot *slot) {
         section_pieces(writer, &word, 1, slot->count);
 }
 
-/* Write the words of a partition as one key; return whether they fit. */
+/* Write all words of a partition with their counts as one key (RUNS_PACKED_WORDS). Returns 0, and
+ * writes nothing, if they do not fit in a block. */
 static int section_packed(section_writer *writer, const short_slot *shorts, const short_slot *shorts_end,
                           const long_slot *longs, const long_slot *longs_end) {
     uint8_t packed[PAYLOAD_MAX + 16], room[16], *to = packed;
@@ -265,8 +273,9 @@ static void section_partition(section_writer *writer, const short_slot *shorts, 
     section_end_block(writer);
 }
 
-/* Write all words and clear the table, also if writing fails. `parts` has a place a partition, and
- * the first has the number that `header` gives. `keys` is needed if the table counts documents. */
+/* Write all words as one section at `offset` of `fd`, and clear the table, even if writing fails.
+ * `parts` receives the position of each partition. Partitions are numbered from `header->partition`
+ * on. `keys` is needed if the table counts documents. */
 __attribute__((unused))
 static count_result section_write(word_counter *counter, int fd, uint64_t offset,
                                   const runs_header *header, const section_keys *keys,

@@ -1,9 +1,9 @@
 /* Sorting the words of a table by (partition, bytes), within the memory that the table has.
  *
- * The table's slots become the records: packed together they fill at most half of it, and the other
- * half is the scratch space. Keys are turned big-endian, so that comparing numbers compares bytes,
- * and a radix sort from the top byte then needs no comparison at all for words of up to 8 bytes.
- */
+ * The table's slots become the records: packed together they fill at most half of the table, and
+ * the other half is the scratch space. Keys are turned big-endian, so that comparing numbers
+ * compares bytes, and a radix sort from the top byte then needs no comparison at all for words of
+ * up to 8 bytes. */
 #ifndef ENGINE_WORD_SORT_H
 #define ENGINE_WORD_SORT_H
 #include <stdint.h>
@@ -38,7 +38,8 @@ static inline int short_before(const short_slot *one, const short_slot *other) {
     return one->key < other->key;
 }
 
-/* The bytes of a word (keys in text order): in the arena, or unpacked to `room`. */
+/* Return the bytes of a long word, and set `*length`. They are in the arena, or else unpacked into
+ * `room`. The slot's keys must already be big-endian. */
 static const uint8_t *long_text(const long_slot *slot, uint8_t room[16], size_t *length) {
     if (slot->record) {
         *length = record_length(slot->record);
@@ -74,9 +75,10 @@ static inline uint64_t long_digit(const long_slot *slot, int digit) {
     return half >> (56 - 8 * (digit & 7)) & 255;
 }
 
-/* Two kinds of slots, one way to sort them. NAME_sort sorts slots[0..n), whose first `digit` bytes
- * are equal, with as much scratch; the result ends up in `scratch` if `to_scratch`, else in place.
- * What remains equal after all digits is merge-sorted (only words over 16 bytes can be). */
+/* Define the radix sort for short or for long slots. NAME_sort sorts slots[0..n), whose first
+ * `digit` bytes are equal, and needs `n` slots of `scratch`. The result is in `scratch` if
+ * `to_scratch`, and else in `slots`. Slots that are equal in all DIGITS bytes are merge-sorted;
+ * only words of more than 16 bytes can be. */
 #define DEFINE_SORT(NAME, DIGITS)                                                                  \
     static void NAME##_insertion(NAME##_slot *slots, size_t n) {                                   \
         for (size_t i = 1; i < n; i++) {                                                           \
@@ -136,11 +138,11 @@ DEFINE_SORT(long, 16)
 
 /* --- by partition --------------------------------------------------------------------------- */
 
-/* End of the sorted words of each partition, which is the beginning of the next one's. */
+/* The sorted slots of a table, and the index at which each partition ends and the next begins. */
 typedef struct {
     const short_slot *shorts;
     const long_slot *longs;
-    size_t *short_ends, *long_ends; /* one a partition */
+    size_t *short_ends, *long_ends; /* one for each partition */
 } sorted_words;
 
 /* Turn per-partition counts into the places where each begins. */

@@ -1,16 +1,15 @@
 /* The table of counted words: two open-addressing tables, an arena for long words, one budget.
  *
- * Most words of most texts have at most eight bytes, so those live in slots of 16 bytes that hold
- * the word itself; words of 9 to 16 bytes in slots of 32; longer ones there too, with their text in
- * the arena. Letters are never zero bytes: a zero key is an empty slot, and a word's length is
- * where its key ends.
+ * Most words have at most eight bytes. These are stored in *short* slots of 16 bytes, which hold
+ * the word itself. All other words are in *long* slots of 32 bytes, and those of more than 16 bytes
+ * also have their text in the arena. Letters are never zero bytes: a zero key is an empty slot, and
+ * a word's length is where its key ends.
  *
  * Load stays at or below one half, for speed, and because the free half then is the scratch space
- * that sorting needs (word_sort.h): writing a section takes no memory that counting had not.
+ * that sorting needs (word_sort.h): writing a section needs no additional memory.
  *
- * Memory for growth is reserved beforehand (`word_table_reserve`), and the budget must cover the old
- * and the new table together, so a refusal leaves the table intact.
- */
+ * Memory for growth is reserved beforehand (`word_table_reserve`), and the budget must cover the
+ * old and the new table together, so a refusal leaves the table intact. */
 #ifndef ENGINE_WORD_TABLE_H
 #define ENGINE_WORD_TABLE_H
 #include <stdint.h>
@@ -24,18 +23,21 @@
 
 #define WORD_BYTES_MAX ((size_t)64 << 20)
 #define WORD_COUNT_BITS 48 /* of a slot's count; the upper 16 hold its partition while sorting */
-/* A table that counts documents divides a slot's count further: occurrences, documents, and the *stamp*
- * of the last of these. Stamps ascend, so a smaller count than the stamp is that of a word which the
- * current document has not had yet. Other tables have the stamp 0. */
+/* In a table that counts documents, a slot's count has three fields, from the lowest bits up: the
+ * word's occurrences, its documents, and the *stamp* of the last document that had it. Each
+ * document gets a larger stamp than the one before. So if a count is less than the table's current
+ * stamp, the word has not yet occurred in the current document. Other tables have the stamp 0. */
 #define OCCURRENCE_BITS 28
 #define ONE_DOCUMENT ((uint64_t)1 << OCCURRENCE_BITS)
-#define IN_CURRENT_DOCUMENT ((uint64_t)1 << (WORD_COUNT_BITS - 1)) /* for the stamp while sorting */
+/* Replaces the stamp while sorting: set if the word occurs in the current document. */
+#define IN_CURRENT_DOCUMENT ((uint64_t)1 << (WORD_COUNT_BITS - 1))
 #define DOCUMENTS_MAX ((IN_CURRENT_DOCUMENT >> OCCURRENCE_BITS) - 1)
 #define ONE_STAMP ((uint64_t)1 << WORD_COUNT_BITS)
 #define WORD_COUNT_MASK (ONE_STAMP - 1)
 #define SHORT_SLOTS_MIN ((size_t)1 << 12)
 #define LONG_SLOTS_MIN ((size_t)1 << 10)
-#define WORD_LOG_MAX 512 /* keys of a table that is emptied without a pass over all slots */
+/* up to this many keys, a table is emptied without a pass over all slots */
+#define WORD_LOG_MAX 512
 #define ARENA_CHUNK_BYTES ((size_t)64 << 10)
 
 typedef struct {
@@ -95,7 +97,7 @@ static inline size_t word_table_keys(const word_table *table) {
     return table->short_keys + table->long_keys;
 }
 
-/* The length of a word of up to 8 bytes (up to 16 with its second half), by its key. */
+/* Return the number of bytes of text in a key, which must not be 0. */
 static inline size_t key_length(uint64_t key) { return 8 - ((size_t)__builtin_clzll(key) >> 3); }
 
 /* Return a slot's count with one more occurrence. */
@@ -104,12 +106,13 @@ static inline uint64_t counted(uint64_t count, uint64_t stamp) {
     return (count & WORD_COUNT_MASK) + (stamp + 1) + (count < stamp) * ONE_DOCUMENT; /* no jump */
 }
 
-/* Return whether the word with one count is far more frequent than that with the other. */
+/* Return whether the slot count `count` has more than twice the occurrences of `other`. */
 static inline int far_more_frequent(uint64_t count, uint64_t other) {
     return (count & (ONE_DOCUMENT - 1)) > 2 * (other & (ONE_DOCUMENT - 1));
 }
 
-/* Begin the next document. When the stamps are used up, they begin again. */
+/* Advance the stamp for the next document. If it overflows, clear all slots' stamps and start
+ * over. */
 static inline void word_table_next_document(word_table *table) {
     if (usually(table->stamp += ONE_STAMP)) return;
     for (size_t i = 0; i < table->short_slots; i++) table->shorts[i].count &= WORD_COUNT_MASK;
@@ -133,7 +136,8 @@ static inline int word_table_logged(const word_table *table) {
 
 /* --- words of more than 16 bytes -------------------------------------------------------------- */
 
-/* Up to this length, three pairs that may overlap cover a word: no jump depends on its length. */
+/* A word of up to this length is covered by three loads of 16 bytes, which may overlap. So hashing
+ * or comparing it needs no branch on its length. */
 #define THREE_PAIRS_BYTES 48
 
 typedef struct {
@@ -214,7 +218,7 @@ static int word_table_allows(const word_table *table, size_t more) {
     return table->mapped <= table->budget && more <= table->budget - table->mapped;
 }
 
-/* Slots needed for so many keys at a load of one half. */
+/* Return `slots`, doubled until `keys` keys fill at most half of them. */
 static size_t slots_for(size_t slots, size_t keys) {
     while (slots < 2 * keys) slots *= 2;
     return slots;
@@ -257,8 +261,8 @@ static reserve_result arena_grow(word_table *table, size_t size) {
     return RESERVE_DONE;
 }
 
-/* Make room for so many new words and bytes of arena records. `force` ignores the budget: a table
- * must take at least one word, however small its budget. */
+/* Make room for `shorts` and `longs` new words, and for `arena_bytes` of arena records. `force`
+ * ignores the budget: a table must take at least one word, however small its budget. */
 static reserve_result
 word_table_reserve(word_table *table, size_t shorts, size_t longs, size_t arena_bytes, int force,
                    word_rehash_shorts *rehash_shorts, word_rehash_longs *rehash_longs) {
@@ -285,7 +289,7 @@ word_table_reserve(word_table *table, size_t shorts, size_t longs, size_t arena_
     return result;
 }
 
-/* A record of `text` in the arena, where room for it has been reserved. */
+/* Copy `text` into the arena, and return its record. Room for it must have been reserved. */
 static const uint8_t *arena_keep(word_table *table, const uint8_t *text, size_t length) {
     arena_chunk *chunk = table->arena;
     uint8_t *record = (uint8_t *)chunk + chunk->used;
@@ -297,7 +301,8 @@ static const uint8_t *arena_keep(word_table *table, const uint8_t *text, size_t 
 
 /* --- clearing ------------------------------------------------------------------------------- */
 
-/* Slots to keep for the next filling: all, or a quarter if this one needed less than an eighth. */
+/* Return how many slots to keep when a table is cleared: a quarter if its `keys` filled less than
+ * an eighth, and else all, but never fewer than `least`. */
 static size_t slots_to_keep(size_t slots, size_t keys, size_t least) {
     size_t kept = keys * 8 < slots ? slots / 4 : slots;
     return kept < least ? least : kept;
@@ -316,8 +321,8 @@ static void arena_clear(word_table *table) {
     if (table->arena) table->arena->used = sizeof(arena_chunk);
 }
 
-/* Forget all words. Memory is kept for the next filling as far as this one made use of it, since
- * touching fresh memory costs more than counting the words that go there. */
+/* Remove all words. Memory that was well used is kept for the next words, since touching fresh
+ * memory costs more than counting the words that go there. */
 static void word_table_clear(word_table *table) {
     size_t shorts = slots_to_keep(table->short_slots, table->short_keys, SHORT_SLOTS_MIN);
     size_t longs = slots_to_keep(table->long_slots, table->long_keys, LONG_SLOTS_MIN);
@@ -343,8 +348,8 @@ typedef int word_visitor(void *context, const uint8_t *text, size_t length);
 
 /* Pass each word to `visit`, then clear the table. If `visit` fails, return -1 and keep all words.
  *
- * The cost follows the number of words: a few are found by the logs, and a pass over many more slots
- * than words shrinks the table. */
+ * The cost is proportional to the number of words. If there are few, `short_log` and `long_log`
+ * list their slots. Otherwise all slots are scanned, and a table that is mostly empty shrinks. */
 static inline int word_table_take(word_table *table, word_visitor *visit, void *context) {
     const int logged = word_table_logged(table);
     const size_t shorts = logged ? table->short_keys : table->short_slots;

@@ -153,7 +153,8 @@ def isa_levels():
 
 
 cdef const words_level *find_level(str isa) except NULL:
-    """The level of that name, or the last usable one; ValueError if this machine cannot run it."""
+    """Return the functions for the instruction set `isa`, or for the fastest usable one if `isa` is
+    empty. Raises ValueError if this machine cannot run it."""
     cdef int i
     for i in reversed(range(WORDS_LEVELS)):
         if words_levels[i].usable() and (not isa or words_levels[i].name.decode() == isa):
@@ -307,7 +308,7 @@ cdef class WordTable:
         return words
 
     cdef int check(self, count_result result, path) except -1:
-        """Raise what a call that went wrong left behind."""
+        """Raise MemoryError or OSError if `result` reports such a failure."""
         if result == COUNT_NO_MEMORY:
             raise MemoryError
         if result == COUNT_ERRNO:
@@ -378,10 +379,10 @@ def find_words(text):
         raise TypeError(f"find_words takes a str, not {type(text).__name__}")
     cdef const uint8_t *at
     cdef const uint8_t *stop
-    cdef bytes padded  # a character is looked up by four bytes
+    cdef bytes padded  # looking up a character reads four bytes
     if PyUnicode_IS_ASCII(text):
         at = PyUnicode_1BYTE_DATA(text)
-        stop = at + PyUnicode_GET_LENGTH(text)  # where it has a NUL
+        stop = at + PyUnicode_GET_LENGTH(text)  # a NUL is there, which ends the last word
     else:
         padded = PyUnicode_AsEncodedString(text, NULL, "surrogatepass") + b"\0\0\0\0"
         at = padded
