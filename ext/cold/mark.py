@@ -78,7 +78,11 @@ def mark_cold_code(module: str, code: str) -> str:
         or (is_support and not HOT_SUPPORT.search(symbol))
         or any(matches(symbol, module, pattern) for pattern in patterns)
     }
-    code = DECLARATION.sub(lambda found: found[0] + "UNOPTIMIZED " * (found[1] in cold), code)
+
+    def marked(declaration: re.Match[str]) -> str:
+        return f"{declaration[0]}UNOPTIMIZED " if declaration[1] in cold else declaration[0]
+
+    code = DECLARATION.sub(marked, code)
     code = ERROR_CLEANUP.sub(lambda found: found[0].replace("__Pyx_XDECREF", "COLD_XDECREF"), code)
     return PRELUDE + code.replace(SELF_IS_NONE, "0")
 

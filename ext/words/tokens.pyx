@@ -334,6 +334,7 @@ cdef class NgramRule:
                 at = put_ngrams(&self.rule, &chain, tokens, at, end, end, &out)
                 empty(&out)
             put_chain(&chain, min(chain.count, self.rule.longest - 1), 0, &out)
-            return take(&out, 0) + b"\n" * chain.line_is_blank, chain.is_complete
+            ending = b"\n" if chain.line_is_blank else b""
+            return take(&out, 0) + ending, chain.is_complete
         finally:
             free(out.bytes)

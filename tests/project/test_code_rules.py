@@ -356,7 +356,7 @@ RULES = [
     Rule("no shell", python_files(*FOLDERS), shells, Source("cmd/x.py", "run('ls', shell=True)\n")),
     Rule(
         "a condition is no factor",
-        python_files("engine", "cmd"),
+        python_files("engine", "cmd", "ext"),
         boolean_factors,
         Source("engine/x.py", 'flags = ["--force"] * is_forced\n'),
     ),
