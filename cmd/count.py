@@ -100,7 +100,10 @@ def count_arguments(parser: Declarations) -> None:
     )
     reading_arguments(parser)
     place_arguments(parser)
-    help_text = "number of tasks that add up the counts (default: number of cores; on Spark 10)"
+    help_text = (
+        "number of tasks that add up the counts (default: the number of cores or of workers, "
+        "whichever is larger; on Spark 10)"
+    )
     parser.option("--reducers", "R", help_text, type=positive_int, default=0)
     help_text = "folder for temporary files, on Spark also a URL (default: beside --out)"
     parser.option("--scratch", "DIR", help_text)
