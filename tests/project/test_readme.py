@@ -54,7 +54,8 @@ def pattern_of(shown: str) -> str:
 
 
 def test_readme_is_short() -> None:
-    assert len(README.read_text().split()) <= 700
+    words = [word for word in README.read_text().split() if re.search(r"\w", word)]
+    assert len(words) <= 600
 
 
 def test_figures_are_those_of_the_manual() -> None:
