@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import signal
-import sys
 from collections import Counter, defaultdict
 from dataclasses import dataclass
 from datetime import date, timedelta
@@ -19,7 +18,7 @@ from mapreduce.corpora import write_lines
 from engine.errors import JobFailed, NotFoundError, UsageError
 from engine.kernels.shuffle import LargeGroup
 from engine.mapreduce import Job, progress, run
-from engine.mapreduce.outputs.output_formats import OutputFormat
+from engine.mapreduce.execution.python_executor import PythonExecutor
 
 
 def numbers(count=30_000):
@@ -309,10 +308,10 @@ def test_pair_that_does_not_fit_the_format_is_an_error_of_reduce():
 
 
 def test_record_timeout_does_not_apply_to_the_conversion_of_a_file(monkeypatch):
-    def convert(self, job, path):
-        seen.append(sys._getframe(1).f_locals["self"].page[progress.RECORD])
+    def convert(executor, path):
+        seen.append(executor.page[progress.RECORD])
 
     seen = []
-    monkeypatch.setattr(OutputFormat, "convert", convert)
+    monkeypatch.setattr(PythonExecutor, "_convert", convert)
     run(Count, write_lines([7]), reducers=1, on="inline")
     assert seen == [0]

@@ -192,7 +192,6 @@ sys.exit(main(["count", "texts", "--ngram", "2", *sys.argv[3:]]))
 
 
 @pytest.mark.processes
-@pytest.mark.new_interpreters
 @pytest.mark.parametrize(
     ("place", "kind"), [("runs-1", ()), ("pieces-3", ()), ("vocabulary", WITH_STOP_WORDS)]
 )
@@ -235,7 +234,6 @@ print(table.rows, own_peak_memory())
 
 
 @pytest.mark.processes
-@pytest.mark.new_interpreters
 @pytest.mark.parametrize("kind", ["words", "pairs"])
 def test_ten_times_the_rows_need_no_more_memory(kind):
     peaks = []
