@@ -161,8 +161,8 @@ def job_path(
 
 
 def _waiting_share(tasks: Sequence[TaskTime], intervals: Sequence[Interval]) -> float:
-    """Return the share of the tasks' blocked time in which they really waited, as for a timer or
-    the disk.
+    """Return the share of the tasks' blocked time that they spent waiting for something else than
+    the CPU, such as a timer or the disk.
 
     A task is also blocked while another thread or a child of its process works for it. That work
     already counts as CPU time, so it must not count as waiting too.

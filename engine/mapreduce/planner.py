@@ -108,10 +108,10 @@ class Plan(Record):
 
     @property
     def ranges(self) -> tuple[bytes, ...]:
-        """Return the encoded keys at which the partitions begin, for `JobConfig.ranges`.
+        """Return the encoded boundaries between the partitions, for `JobConfig.ranges`.
 
-        They come from the sample of a job with `total_order`. For a job without `reduce`, they are
-        numbers of splits.
+        With `total_order`, they are keys from a sample. In a job without `reduce`, each boundary is
+        the index of the first split of the next partition.
         """
         if is_map_only(self.job):
             from engine.kernels.shuffle import encode_key

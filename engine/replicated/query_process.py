@@ -44,10 +44,11 @@ from engine.sansio import SECOND, Nanos
 SLOW_QUERY: Nanos = SECOND // 20
 """Duration after which a query counts as slow: its client may have resent it meanwhile."""
 CATCH_UP_MAX: Nanos = SECOND // 50
+"""Longest time that the forked query process may need to apply the log entries that it has missed.
+Beyond that, forking a new process is cheaper."""
 CATCH_UP_BYTES_MAX = 1 << 20
-"""Limits on the log entries that the forked query process has yet to apply to its copy of the
-object: the time to apply them, and their size. Beyond either, forking again is cheaper than
-catching up."""
+"""Largest total size of the missed log entries that the query process applies. Beyond that, a new
+process is forked instead."""
 UNCHECKED_AGE_MAX: Nanos = SECOND
 """Maximal age of a forked copy of the object once a query has run on it without a full check for
 changes. This limits how long an undetected change is visible."""

@@ -58,7 +58,7 @@ def interrupt_at_exit() -> None:
 
 class Termination:
     """Context in which SIGTERM raises `Terminated`, so that the stack unwinds, instead of ending
-    the process at once.
+    the process at once. It has an effect only in the main thread.
 
     A child that is forked inside the context gets the SIGTERM handler that was set before it.
     """

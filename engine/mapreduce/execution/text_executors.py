@@ -151,9 +151,9 @@ class IndexExecutor(_TextExecutor):
 
 
 def make_text_executor(config: JobConfig, job: TextJob, page: memoryview) -> PythonExecutor:
-    """Return the executor for `grep`, `index` or another `TextJob` that does not run wholly in
-    compiled code. It is one that uses a compiled kernel for `map` if the job allows that, and
-    otherwise the plain `PythonExecutor`."""
+    """Return the executor for a `TextJob` that runs partly in Python, such as `grep` or `index`.
+    Choose an executor with a compiled `map` if the job allows it, and `PythonExecutor` otherwise.
+    """
     from engine.mapreduce.apps.grep_filter import line_filter
 
     def has_methods_of(cls: type[Job], *names: str) -> bool:

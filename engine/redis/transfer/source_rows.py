@@ -88,8 +88,8 @@ def unix_ms(time_reply: Sequence[bytes]) -> int:
 
 
 def read_stream(redis: RedisConnection, key: bytes, step: int) -> Iterator[Rows]:
-    """Yield the rows of a stream and its consumer groups in pages, up to the entry that is its last
-    when the call begins.
+    """Yield a Redis stream and its consumer groups as pages of rows. Entries that are added after
+    the call has begun are left out.
 
     The groups are read first. So an entry that a group delivers during the import is delivered
     again by the imported group, rather than lost. A pending entry can be missing from the copy only

@@ -226,7 +226,8 @@ class ShardedStore(Deployment, Closeable):
         shutil.rmtree(self._empty_folders, ignore_errors=True)
 
     def lose_controller(self) -> None:
-        """Kill the controller, which `restart` rebuilds from the groups."""
+        """Simulate the loss of the shard controller and of its data. `restart` then builds a new
+        controller from what the groups remember."""
         self.stop(CONTROLLER)
         self._is_controller_lost = True
         self._disconnect()  # an empty controller would not know the sessions of these clients

@@ -71,8 +71,8 @@ class ServerWatches:
         response proves their arrival. It is stored as (its request number, the count of those watch
         requests); None if there is none."""
         self.stale: set[int] = set()
-        """Numbers of the watches that are waiting to be restarted. Until they are, the server's
-        status cannot be compared with this record."""
+        """IDs of the watches that the client still has to restart. While there are any, the client
+        cannot compare `rows` with the server's `WatchStatus` to detect lost messages."""
         self._replaced: dict[int, Row | None] = {}
         """Earlier entries of `rows` for the watches that the client has changed since its pending
         status request. The response will still reflect these."""

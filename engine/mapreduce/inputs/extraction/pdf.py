@@ -66,7 +66,8 @@ def _read_page(page: pypdfium2.PdfPage) -> PageText:
 
 
 def _with_line_hyphens(text: str) -> str:
-    """Normalize the white space of a reassembled page, and replace each hyphen at the end of a line
-    by `LINE_HYPHEN`. PDFium does the latter only for the lines that it has found itself."""
+    """Collapse runs of white space in text that was rebuilt from a page's characters. Where a word
+    is divided at the end of a line, replace the hyphen and the line break by `LINE_HYPHEN`, as
+    PDFium does in the text that it extracts itself."""
     text = _spaces.sub(lambda found: "\n" if "\n" in found[0] else " ", text)
     return _last_hyphen.sub(LINE_HYPHEN, text)
