@@ -13,7 +13,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import WATCHDOG, ci_or_full, engine, eventually, is_running, run, status_after
+from support import WATCHDOG, ci_or_full, engine, eventually, in_soak, is_running, run, status_after
 
 from engine.bench.stopwatch import TreeSampler, measure
 from engine.runtime.system import can_watch_threads, usable_cores
@@ -138,9 +138,9 @@ def write_version(**code):
 @pytest.mark.parametrize(
     "code",
     [
-        {"top": "time.sleep(0.8)"},
+        pytest.param({"top": "time.sleep(0.8)"}, marks=in_soak),
         {"init": "time.sleep(0.4)"},  # in the first process, and again in the workers
-        {"map": f"time.sleep({0.8 / LINES})"},
+        pytest.param({"map": f"time.sleep({0.8 / LINES})"}, marks=in_soak),
         {"map": f"burn({0.8 / LINES})"},  # one task has it all
     ],
     ids=str,

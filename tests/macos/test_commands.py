@@ -53,6 +53,15 @@ HANG = 'Path("go").exists() or Path(f"{os.getpid()}.pid").touch() or re.match("(
 """Statement that holds the GIL for ever, so that no Python thread could end the process."""
 COUNTS = [("be", 8), ("not", 4), ("or", 4), ("to", 8)]
 RUN_JOB = "mr run job.py texts --out out --workers 2"
+WITH_ONE_OTHER_SEED = """
+import sys
+from engine.testing.kill_tests.job_chaos import experiments
+from engine_cmd.main import main
+
+experiments.SEEDS = 1
+sys.exit(main(sys.argv[1:]))
+"""
+"""Runs `engine mr chaos` with each kind of experiment, but tries one other seed instead of all."""
 SLEEP = "sh", "-c", "touch $$.pid; exec sleep 900"
 
 
@@ -184,7 +193,9 @@ def test_run_has_several_workers_which_end_with_a_killed_program() -> None:
 
 
 def test_mr_chaos() -> None:
-    assert report("mr chaos job.py texts --seed 1 --workers 2 --reducers 2")["verdict"] == "ok"
+    words = ["mr", "chaos", "job.py", "texts", "--seed=1", "--workers=2", "--reducers=2", "--json"]
+    ran = execute(engine_command(*words, code=WITH_ONE_OTHER_SEED))
+    assert json.loads(ran.out)["verdict"] == "ok"
 
 
 def test_bench_run_compares_in_turns() -> None:

@@ -42,14 +42,15 @@ IMPORT_ARROW = ci_or_full("import pyarrow.acero; pyarrow.array([])\n", "")
 """Imports once what each worker of a job with batches would; the first array imports pandas."""
 
 
-def only_experiments(*prefixes):
-    """Return a plant that leaves out the faults and, except in a soak, all other experiments."""
+def only_experiments(*prefixes, faults=False):
+    """Return a plant that leaves out all other experiments, except in a soak. It also leaves out
+    the faults, unless `faults` is true."""
     selection = (
         "def some(*words, all=experiments.experiments, **named):\n"
         f"    return (one for one in all(*words, **named) if one.name.startswith({prefixes}))\n"
         "experiments.experiments = some\n"
     )
-    return NO_FAULTS + ci_or_full(selection, "")
+    return (FEWER_RUNS if faults else NO_FAULTS) + ci_or_full(selection, "")
 
 
 @pytest.fixture
@@ -255,7 +256,7 @@ def test_advice_fits_the_fault(texts, job, cause, evidence, advice, wrong_advice
 
 def test_text_names_faults_first_key_and_cause(texts, tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONHASHSEED", "random")
-    options = {"code": 1, "as_json": False, "plant": FEWER_RUNS}
+    options = {"code": 1, "as_json": False, "plant": only_experiments("reorder", faults=True)}
     out = chaos("OwnCounter", texts, "--seed", 1, "--dir", "run", **options)
     assert " s  plan     coordinator killed " in out
     key, row = re.search(
@@ -338,7 +339,7 @@ def test_workers_are_copies_with_the_hash_seed_of_mr_run(texts, monkeypatch):
 )
 def test_varying_value_of_the_import_is_found(texts, start, value, cause):
     job = write_job(f"{STARTS[start]}; VALUE = {value}", "(VALUE, print(line, file=log))")
-    report = chaos(job, texts, code=1, plant=NO_FAULTS)
+    report = chaos(job, texts, code=1, plant=only_experiments("clock-ahead", "seeds"))
     assert report["cause"]["name"] == cause
     assert bool(report["undecided"]) == (start == "inline")
 
@@ -352,7 +353,7 @@ def test_harmless_effects_of_the_import_pass(texts, start):
 
 def test_job_that_falls_back_to_one_process_is_no_pass(texts):
     job = write_job(STARTS["inline"], "print(line, file=log)")
-    report = chaos(job, texts, code=5, plant=FEWER_RUNS)
+    report = chaos(job, texts, code=5, plant=only_experiments("seeds", faults=True))
     assert re.search("ran in one process.*job.py, line 3", report["error"])
     assert all(one["equal"] for one in report["runs"] + report["experiments"])
 

@@ -9,7 +9,7 @@ import pytest
 from mapreduce.loading.jupyter import cell
 from mapreduce.loading.program_table import NOT_COPIES, ONE_PROCESS, THREAD
 from mapreduce.output_jobs import output_lines
-from support import engine, import_or_skip, in_soak, needs_linux, run
+from support import ci_or_full, engine, import_or_skip, in_soak, needs_linux, run
 
 from engine.runtime.system import allowed_cores, usable_cores
 
@@ -297,7 +297,7 @@ def test_notebook_shows_what_its_copies_print_and_log(cell):
     cell(f"{HEAD}import logging, sqlite3\nlogging.basicConfig(format='%(message)s')")
     uses = "(print('said'), logging.error('logged'), sqlite3.connect(':memory:').close())"
     cell(dedent(SHOW.format(uses)))
-    for _ in range(10):  # each cell wakes the thread that saves the history
+    for _ in range(ci_or_full(4, 10)):  # each cell wakes the thread that saves the history
         shown = cell("run(Work, 'in');")
         assert (shown.count("said"), shown.count("logged"), "engine" in shown) == (2, 2, False)
     cell(dedent(SHOW.format("display('displayed')")))
@@ -418,6 +418,16 @@ SHAPES = {
 }
 
 
+def with_shapes(name, *values):
+    """Run a test with each value in each shape. In CI, the shapes take turns."""
+    cases = [
+        pytest.param(value, shape, marks=() if position == turn % len(SHAPES) else in_soak)
+        for turn, value in enumerate(values)
+        for position, shape in enumerate(SHAPES)
+    ]
+    return pytest.mark.parametrize((name, "shape"), cases)
+
+
 def resumed(*parts, factor):
     import_or_skip("pydantic", "test-extras")
     assert "mapped" in script(*parts, arguments=["1"], code=-9).out
@@ -426,24 +436,22 @@ def resumed(*parts, factor):
     return "mapped" in ran.out, ran.err
 
 
-@pytest.mark.parametrize("shape", SHAPES)
-@pytest.mark.parametrize("first", ["", THREAD], ids=["copied", "sent"])
-def test_resume_keeps_the_work_of_an_unchanged_program(shape, first):
+@with_shapes("route", "sent", "copied")
+def test_resume_keeps_the_work_of_an_unchanged_program(shape, route):
+    first = THREAD if route == "sent" else ""
     has_mapped, errors = resumed(first, KILLED.format(0), SHAPES[shape], STARTS["run"], factor="1")
     assert not has_mapped
     assert first or errors.count("was done with another hash seed") == 1
 
 
-@pytest.mark.parametrize("shape", SHAPES)
-@pytest.mark.parametrize("start", STARTS)
+@with_shapes("start", *STARTS)
 def test_resume_names_the_variable_that_has_changed(shape, start):
     has_mapped, errors = resumed(KILLED.format(0), SHAPES[shape], STARTS[start], factor="2")
     assert has_mapped
     assert ", since FACTOR has changed." in errors
 
 
-@pytest.mark.parametrize("shape", SHAPES)
-@pytest.mark.parametrize("seed", ["random", "0", "5"])
+@with_shapes("seed", "0", "random", "5")
 def test_resume_of_a_job_that_calls_hash_needs_the_same_seed(monkeypatch, shape, seed):
     monkeypatch.setenv("PYTHONHASHSEED", seed)
     parts = KILLED.format("0 * hash(line)"), SHAPES[shape], STARTS["run"]

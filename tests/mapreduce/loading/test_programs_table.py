@@ -94,7 +94,7 @@ def check_cell(program, messages, result, expected):
         assert result == expected
 
 
-@in_turns(SCRIPTS, in_ci=2)
+@in_turns(SCRIPTS, in_ci=1)
 def test_script(tmp_path, program, inline, way):
     messages = run_script(tmp_path, program, way)
     check_cell(program, messages, result_in(tmp_path), inline(program))

@@ -10,7 +10,7 @@ from mapreduce.loading import portable
 from mapreduce.loading.jupyter import cell
 from mapreduce.loading.portable import EXPECTED, SOURCE
 from mapreduce.loading.program_table import NOT_COPIES
-from support import engine, eventually, run
+from support import engine, eventually, in_soak, run
 
 __all__ = ["cell", "start"]
 GUARD = "if __name__ == '__main__':\n"
@@ -55,7 +55,7 @@ def test_joined_workers(folder, start):
     portable.check(folder)
 
 
-@pytest.mark.parametrize("how", ["main", "script", "module", "exec"])
+@pytest.mark.parametrize("how", ["main", "script", pytest.param("module", marks=in_soak), "exec"])
 def test_program(folder, how):
     calls = portable.calls(folder, "workers=2", together=2)
     mains = (f"assert not main({n}, {[*flags(folder, n, 2), '--workers', 2]})\n" for n in EXPECTED)
