@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
-import os
 import shutil
 import subprocess
 import sys
@@ -16,11 +15,8 @@ from support import CACHE, IN_CI, run
 
 ROOT = Path(__file__).parents[2]
 RELEASES = {"0.1": "e89d710", "0.2": "bbe4c5b", "0.3": "7ed29e8f", "0.4": "7e1d25fd"}
-UNUSED_KERNELS = """corpus count_merge counts fields frequencies groups histories history_parser
-html_tags linear linearizability lines load ngrams parquet_pages record_sort row_groups shuffle
-small_files tar_headers text_generator tokens words"""
-"""Kernels of jobs, benchmarks and the checker, which are half of a release's build."""
-COMPILER_FLAGS = "-O0 -Wno-misleading-indentation"
+"""Only the soak builds 0.1. `tests/test_kv_stored_formats.py` opens its data without a build."""
+SETUP = Path(__file__).with_name("build_kernels.py")
 
 
 def commit_of(version: str) -> str:
@@ -34,7 +30,7 @@ def commit_of(version: str) -> str:
 def built_release(version: str) -> Path:
     """Return the source tree of a release with its kernels, which is built at first use."""
     commit = RELEASES[version]
-    recipe = commit, UNUSED_KERNELS.split(), COMPILER_FLAGS, metadata.version("cython"), sys.version
+    recipe = commit, SETUP.read_text(), metadata.version("cython"), sys.version
     digest = hashlib.sha256(repr(recipe).encode()).hexdigest()[:16]
     folder = CACHE / "releases" / f"{version}-{digest}"
     folder.parent.mkdir(parents=True, exist_ok=True)
@@ -50,17 +46,9 @@ def _build(commit: str, folder: Path) -> None:
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir()
     subprocess.run(["tar", "-x"], input=archive.stdout, cwd=folder, check=True)
-    for source in list((folder / "ext").rglob("*.pyx")):
-        if source.stem in UNUSED_KERNELS.split():
-            source.unlink()
-    if (typed_modules := folder / "ext/typed/modules.txt").exists():
-        typed_modules.write_text("")  # they run interpreted
-    if "ENGINE_CFLAGS" not in (setup := folder / "setup.py").read_text():  # as in 0.1
-        setup.write_text(setup.read_text().replace('"-O3"', f"*{COMPILER_FLAGS.split()}"))
-    command = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]
-    built = run(
-        command, timeout=None, cwd=folder, env=os.environ | {"ENGINE_CFLAGS": COMPILER_FLAGS}
-    )
+    (folder / "pyproject.toml").unlink()  # its list of packages would override that of `SETUP`
+    command = [sys.executable, "-P", str(SETUP), "--quiet", "build_ext", "--inplace"]
+    built = run(command, timeout=None, cwd=folder)
     assert built.code == 0, built.err
     shutil.rmtree(folder / "build")
     (folder / "built").touch()

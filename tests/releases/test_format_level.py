@@ -10,7 +10,7 @@ from harness import programs
 from kv.effects import sample
 from kv.running_cluster import Cluster, cluster
 from releases.installation import CURRENT, NEW_OPERATION
-from support import WATCHDOG, engine, eventually
+from support import WATCHDOG, ci_or_full, engine, eventually
 
 from engine import __version__
 from engine.errors import RefusedError
@@ -84,7 +84,7 @@ def test_level_rises_only_when_every_member_supports_it(installation, tmp_path):
         assert installation.run("0.2", "kv", "get", "tags", "--cluster", group.dir).code == 2
         assert engine("kv", "snapshot", "backup", "--cluster", group.dir).code == 0
 
-    for version in ("0.1", "0.2"):
+    for version in ci_or_full(["0.2"], ["0.1", "0.2"]):
         refused = installation.run(version, "kv", "serve", "--dir", f"{group.dir}/1")
         assert refused.code != 0
         assert re.search(f"member (has|is of) version {CURRENT_LEVEL}", refused.err)

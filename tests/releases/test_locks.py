@@ -10,13 +10,13 @@ from harness import programs
 from kv.running_cluster import cluster
 from releases.builds import RELEASES
 from store_checks import stores_checked  # noqa: F401
-from support import WATCHDOG, eventually
+from support import WATCHDOG, eventually, in_soak
 
 from engine.kv.client import Store
 from engine.kv.locks.fenced import FencedLock, NotAcquired
 
 
-@pytest.mark.parametrize("version", RELEASES)
+@pytest.mark.parametrize("version", [pytest.param("0.1", marks=in_soak), *list(RELEASES)[1:]])
 def test_releases_hold_a_lock_in_turn_with_rising_tokens(installation, tmp_path, version):
     installation.install(version)
     (tmp_path / "lock").mkdir()
