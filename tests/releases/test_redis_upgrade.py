@@ -17,7 +17,7 @@ from raw_redis_client import RawRedisClient, gateway_addresses
 from releases.installation import CURRENT
 from shards.running_store import sharded_store
 from store_checks import statuses_of
-from support import engine, eventually, import_or_skip
+from support import ci_or_full, engine, eventually, import_or_skip
 
 from engine.redis.replies import NEEDS_UPGRADE
 
@@ -38,7 +38,7 @@ class Traffic:
         numbers = count()
         while not self.done.wait(0.05):
             with suppress(OSError, AssertionError), RawRedisClient(address) as client:
-                while not self.done.wait(0.01):
+                while not self.done.wait(ci_or_full(0.03, 0.01)):
                     number = next(numbers)
                     self._write(client, TAGS[number % len(TAGS)], f"{address[1]}.{number}")
                     self.rounds[address] += 1
@@ -170,7 +170,7 @@ class QueueTraffic:
         numbers = count()
         while not self.done.wait(0.05):
             with suppress(OSError, AssertionError), RawRedisClient(address) as client:
-                while not self.done.wait(0.002):
+                while not self.done.wait(ci_or_full(0.02, 0.002)):
                     self._round(client, address, next(numbers))
                     self.rounds[address] += 1
 
@@ -186,7 +186,8 @@ class QueueTraffic:
             self.received.add(client.call("brpop", "plain", "0.01").split()[-1])
 
     def wait_for_jobs(self):
-        wanted = Counter({address: self.rounds[address] + 20 for address in self.pauses})
+        more = ci_or_full(7, 20)
+        wanted = Counter({address: self.rounds[address] + more for address in self.pauses})
         eventually(lambda: self.rounds >= wanted, description="jobs at all gateways")
 
 

@@ -20,7 +20,7 @@ from service_manager import free_ports
 from shards.running_hosts import ShardedHosts
 from shards.running_store import sharded_store
 from store_checks import statuses_of, stopped_and_checked
-from support import WATCHDOG, engine, eventually
+from support import WATCHDOG, ci_or_full, engine, eventually, in_soak
 
 from engine import __version__
 from engine.kv.client.store import Store
@@ -104,7 +104,7 @@ def load(store_folder, tmp_path):
 
     def append():
         count = 0
-        while not done.wait(0.05):
+        while not done.wait(ci_or_full(0.2, 0.05)):
             for key in keys:
                 store.append(key, f"{count},")
             count += 1
@@ -149,8 +149,9 @@ def test_plain_store_and_its_backup(installation, release, tmp_path):
         group.up()
         assert_whole(group.dir, lease, release)
     (tmp_path / "restored").mkdir()
-    succeed("kv", "restore", "backup", "--dir", "restored/store")
-    with cluster(tmp_path / "restored") as restored:
+    size = f"--replicas={ci_or_full(1, 3)}"
+    succeed("kv", "restore", "backup", "--dir", "restored/store", size)
+    with cluster(tmp_path / "restored", size) as restored:
         assert_whole(restored.dir, lease, release)
 
 
@@ -228,11 +229,17 @@ def test_sharded_hosts_move_shards_while_releases_are_mixed(installation, releas
 
 
 @pytest.mark.parametrize(
-    ("release", "rolling"), [("0.2", True), ("0.2", False), ("0.3", False), ("0.4", False)]
+    ("release", "rolling", "replicas"),
+    [
+        ("0.2", True, 1),
+        pytest.param("0.2", True, 3, marks=in_soak),
+        pytest.param("0.2", False, 1, marks=in_soak),
+        ("0.3", False, 1),
+        ("0.4", False, 1),
+    ],
 )
-def test_sharded_store_and_its_backup(installation, release, tmp_path, rolling):
+def test_sharded_store_and_its_backup(installation, release, tmp_path, rolling, replicas):
     """The store has a group that has left, and shards that have moved."""
-    replicas = 3 if rolling else 1
     with sharded_store(tmp_path / "store", "--groups=3", f"--replicas={replicas}") as folder:
         lease = fill(folder, release)
         succeed("shards", "leave", 3, "--dir", folder)
@@ -248,10 +255,10 @@ def test_sharded_store_and_its_backup(installation, release, tmp_path, rolling):
         assert (tmp_path / "store" / "shards" / "4").is_dir()
         succeed("shards", "status", "--dir", folder)
         assert_whole(folder, lease, release)
-    refused = installation.run("0.1", "kv", "serve", "--dir", f"{folder}/1")
+    refused = installation.run(ci_or_full("0.2", "0.1"), "kv", "serve", "--dir", f"{folder}/1")
     assert refused.code != 0
-    assert f"is of version {CURRENT_LEVEL}" in refused.err
-    if not rolling:
+    assert f"{ci_or_full('has', 'is of')} version {CURRENT_LEVEL}" in refused.err
+    if replicas == 1:
         succeed("shards", "restore", "backup", "--dir", "restored", "--groups=2", "--replicas=1")
         with sharded_store(tmp_path / "restored") as restored:
             assert_whole(restored, lease, release)
