@@ -239,7 +239,6 @@ SUITES = {
         "the examples of all released manuals, with today's code; needs the history",
         "releases/manuals/",
         "bench jobs labs redis simulations spark",
-        soak_slices=0,
     ),
     "exhaustive": Suite(
         "kernels, parsers and logs with every code point, cut or flipped bit",

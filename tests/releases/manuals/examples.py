@@ -209,6 +209,15 @@ EXAMPLES: dict[str, tuple[int, list[Step | Command]]] = {
 }  # fmt: skip
 """For each page, the number of outputs that are compared, and the steps."""
 
+IN_SOAK = {
+    "0.4 docs/instruments/kill-tests", "0.4 docs/jobs/batches", "0.4 docs/jobs/counting",
+    "0.4 docs/jobs/csv", "0.4 docs/jobs/fields", "0.4 docs/jobs/outputs", "0.4 docs/jobs/parquet",
+    "0.4 docs/jobs/pipelines", "0.4 docs/jobs/programs", "0.4 docs/jobs/words",
+    "0.4 docs/jobs/writing", "0.4 docs/store/sharding", "0.4 docs/tutorial",
+}  # fmt: skip
+"""Pages that only the soak runs, because CI runs the same examples from today's manual or from an
+earlier one. Remove a page from this set when today's manual changes one of its examples."""
+
 LEFT_OUT: dict[str, dict[str, list[int]]] = {
     "It is no program: a diagram, an output, a synopsis, a fragment or a configuration.": {
         "0.1 README": [0, 2, 6, 8, 11], "0.1 docs/operations": [0], "0.1 docs/page": [3],

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 from releases.builds import RELEASES
-from releases.manuals.examples import EXAMPLES, LEFT_OUT
+from releases.manuals.examples import EXAMPLES, IN_SOAK, LEFT_OUT
 from releases.manuals.steps import Step, blocks_of_page, manual_of
 from service_manager import free_ports
-from support import engine
+from support import engine, in_soak
 
 pytestmark = pytest.mark.processes
 
@@ -37,7 +37,9 @@ def run_examples(page: str) -> None:
 
 
 @pytest.mark.usefixtures("folder")
-@pytest.mark.parametrize("page", EXAMPLES)
+@pytest.mark.parametrize(
+    "page", [pytest.param(page, marks=in_soak if page in IN_SOAK else ()) for page in EXAMPLES]
+)
 def test_examples_print_their_results(page: str) -> None:
     run_examples(page)
 
