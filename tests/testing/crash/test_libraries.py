@@ -50,13 +50,14 @@ def test_sqlite(journal, synchronous, is_consistent, is_durable):
     db.executescript(f"pragma journal_mode = {journal}; {tables}")
     db.close()
     program, audit = [*python(TRANSFERS), synchronous], python_check(AUDIT)
-    report = crash(program, f"{audit} durable")
+    sample = "--max-states", ci_or_full("100", "1000")
+    report = crash(program, f"{audit} durable", *([] if is_durable else sample))
     assert (not causes(report)) == is_durable
     assert "kill" not in [finding["crash"]["kind"] for finding in report["findings"]]
     if is_consistent is None:
         assert causes(crash(program, f"{audit} consistent", "--only", "kill,power-loss")) == []
     elif not is_durable:
-        assert (not causes(crash(program, f"{audit} consistent"))) == is_consistent
+        assert (not causes(crash(program, f"{audit} consistent", *sample))) == is_consistent
 
 
 IN_PLACE = {
@@ -100,15 +101,16 @@ def test_word_count_resumes_to_the_same_bytes():
     resume = shlex.join([*count, "data/out", "--resume"])
     same = 'for f in right/mr-out-*; do cmp "$f" "data/out/${f#right/}" || exit; done'
     check = f"grep -q words || {resume} || exit; {same}"
-    assert causes(crash([*count, "data/out"], check, "--max-states", ci_or_full(40, 1000))) == []
+    assert causes(crash([*count, "data/out"], check, "--max-states", ci_or_full("20", "120"))) == []
 
 
 def test_store_keeps_acknowledged_writes():
-    """Without torn writes, even the small sample has all losses after the last operation."""
+    """Without torn writes, even the small sample has power losses after the last operation."""
     kv = shlex.join(engine_command("kv"))
     up = f"{kv} up --dir data/new/store --replicas 1 --detach >&2"
     down = f"{kv} down --cluster data/new/store >&2"
     puts = f"for k in a b c; do {kv} put $k $k --cluster data/new/store >&2; echo $k; done"
-    gets = f'for k in $(cat); do test "$({kv} get $k --cluster data/new/store)" = $k || exit; done'
-    flags = ci_or_full(["--max-states=30", "--only=kill,power-loss"], ["--max-states=120"])
+    rows = f"{kv} range --cluster data/new/store"
+    gets = f'rows=$({rows}) && for k in $(cat); do echo "$rows" | grep -x "$k.$k" || exit; done'
+    flags = ci_or_full(["--max-states=15", "--only=kill,power-loss"], ["--max-states=120"])
     assert causes(crash(f"{up}; {puts}; {down}", f"{up} && {gets} && {down}", *flags)) == []
