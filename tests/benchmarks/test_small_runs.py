@@ -55,6 +55,7 @@ def test_count_checks_its_tables(tmp_path):
     assert "totals differ" in ran.err
 
 
+@in_soak
 def test_count_checks_its_collocations_against_nltk(tmp_path):
     import_or_skip("nltk", "test-extras")
     ran = benchmark("count", tmp_path, "--size", "200K", "--rounds", "0", "--only", "collocations")
@@ -98,9 +99,10 @@ def test_scaling_checks_every_output_and_reports_the_busiest_thread(tmp_path):
     baseline = tmp_path / "baseline"
     baseline.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m engine_cmd.main "$@"\n')
     baseline.chmod(0o755)
-    ran, saved = run_scaling(tmp_path, "--baseline", str(baseline), "--many-workers", "3")
+    rows = ci_or_full(["--only", "wikipedia", "bzip2", "bigrams", "small"], [])
+    ran, saved = run_scaling(tmp_path, *rows, "--baseline", str(baseline), "--many-workers", "3")
     assert ran.code == 0, ran.err
-    assert len(saved["tables"]) == 7 - ("xz" in saved["missing"])
+    assert len(saved["tables"]) == (4 if rows else 7 - ("xz" in saved["missing"]))
     for table in saved["tables"]:
         answers = {row["name"]: row["answer"] for row in table["rows"]}
         assert answers["engine"] == answers["baseline"] == "equal"
@@ -111,7 +113,7 @@ def test_scaling_checks_every_output_and_reports_the_busiest_thread(tmp_path):
             assert 0 < table["figures"]["busiest_thread"] < table["figures"]["total"]
             assert f"| {table['title']} | {table['figures']['total']:.2f} |" in ran.out
     duets = [goal["value"] > 0 for goal in saved["goals"] if "CPU time" in goal["text"]]
-    assert duets == ([True, True] if CAN_PIN else [])
+    assert duets == ([True] * ci_or_full(1, 2) if CAN_PIN else [])
 
     for reference in tmp_path.glob("corpora/scaling-*/*/*.csv"):
         header, _, *rows = reference.read_bytes().splitlines(keepends=True)
@@ -127,7 +129,9 @@ def test_scaling_checks_every_output_and_reports_the_busiest_thread(tmp_path):
 
 def test_everyday_checks_every_output(tmp_path):
     import_or_skip("duckdb", "test-extras")
-    jobs = ["words", "regex", "bigrams", "cities", "filter"]
+    jobs = ci_or_full(
+        ["words", "cities", "filter"], ["words", "regex", "bigrams", "cities", "filter"]
+    )
     ran = benchmark("everyday", tmp_path, "--quick", "--jobs", ",".join(jobs))
     assert ran.code == 0, ran.err
     tables = json.loads((tmp_path / "everyday.json").read_text())["tables"]

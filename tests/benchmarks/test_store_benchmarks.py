@@ -7,7 +7,7 @@ import pytest
 from code_rules import ROOT
 from raw_redis_client import require_program
 from redis_packages import interpreter
-from support import import_or_skip, in_soak, run
+from support import ci_or_full, import_or_skip, in_soak, run
 
 from engine.bench.machine import IN_MEMORY, filesystem
 
@@ -52,9 +52,10 @@ def test_engine_and_redis_are_measured_with_the_generator_of_the_package(results
 
 def test_one_command_prints_the_targets_of_requests(results_of):
     require_program("redis-server")
-    flags = "--parts", "clients,ttl,groups,failover,idle", "--release", sys.executable
+    parts, count = ci_or_full(("clients,idle", 7), ("clients,ttl,groups,failover,idle", 12))
+    flags = "--parts", parts, "--release", sys.executable
     goals = results_of("requests", *SHORTEST, *flags)["goals"]
-    assert len(goals) == 12
+    assert len(goals) == count
     assert all(goal["value"] is not None for goal in goals)
     assert goals[-1]["met"], "the disk space of an idle store"
 
@@ -68,9 +69,10 @@ def test_one_command_prints_the_targets_of_shards(results_of):
 
 
 def test_requests_and_restarts_are_measured_beside_a_release(results_of):
-    flags = "--parts", "requests,recovery", "--keys", "800", "--release", sys.executable
+    parts, count = ci_or_full(("recovery", 2), ("requests,recovery", 12))
+    flags = "--parts", parts, "--keys", "800", "--release", sys.executable
     goals = results_of("release", *SHORT, *flags)["goals"]
-    assert [goal["value"] > 0 for goal in goals] == [True] * 12
+    assert [goal["value"] > 0 for goal in goals] == [True] * count
 
 
 @pytest.fixture
@@ -83,9 +85,9 @@ def libraries(monkeypatch):
 
 def test_one_command_prints_the_targets_of_queues(results_of, libraries):
     flags = "--clients", "4", "--workers", "1", "--jobs", "50", "--hashes", "4000"
-    parts = "--parts", "list,script,celery,bullmq,memory"
-    goals = results_of("queues", *SHORT, *flags, *parts)["goals"]
-    assert len(goals) == 7
+    parts, count = ci_or_full(("script,bullmq", 3), ("list,script,celery,bullmq,memory", 7))
+    goals = results_of("queues", *SHORT, *flags, "--parts", parts)["goals"]
+    assert len(goals) == count
     assert all(goal["value"] > 0 for goal in goals if goal["at_least"])
 
 
