@@ -31,14 +31,13 @@ CHECK = """
 found = list(run(Values, pd.DataFrame({"city": ["Oslo"]}), reducers=1, **ON))
 assert found == [("Oslo", (1.5, 3, drawn.sum(), 5, 7))], found
 """
+MISLEADING = VALUES, FAILING, CHECK
+"""Cells whose text misleads about their values. `FAILING` raises ZeroDivisionError."""
 
 
-def cells(folder):
-    """Return cells whose text misleads about their values, and those of the suite `portable`.
-
-    The cell `FAILING` raises ZeroDivisionError. The suite gets a namespace as in Livy.
-    """
+def portable_cell(folder):
+    """Return a cell that runs the suite `portable` in a namespace like that of Livy."""
     folder.mkdir()
     portable.prepare(folder)
     suite = portable.SOURCE + portable.calls(folder, "on=ON['on'], conf=ON.get('conf')")
-    return [VALUES, FAILING, CHECK, f"with shared_session(): exec({suite!r}, dict(ON=ON))"]
+    return f"with shared_session(): exec({suite!r}, dict(ON=ON))"

@@ -39,6 +39,27 @@ if "pyspark.daemon" in sys.orig_argv:
 """
 """Spark's Python workers collect garbage after each task, which takes longer than a small task.
 With this code, a collection skips the objects that survived an earlier one, such as all modules."""
+COMPILE_ONCE = """
+import _imp, hashlib, marshal, os, sys
+from importlib.machinery import SourceFileLoader
+
+def source_to_code(loader, data, path, original=SourceFileLoader.source_to_code):
+    if "/lib/engine/" not in path:
+        return original(loader, data, path)
+    cached = f"{sys.prefix}/bytecode/{hashlib.sha256(data).hexdigest()}"
+    if not os.path.exists(cached):
+        with open(new := f"{cached}.{os.urandom(8).hex()}", "wb") as file:
+            marshal.dump(original(loader, data, path), file)
+        os.rename(new, cached)
+    with open(cached, "rb") as file:
+        code = marshal.loads(file.read())
+    _imp._fix_co_filename(code, path)
+    return code
+
+SourceFileLoader.source_to_code = source_to_code
+"""
+"""Each session unpacks engine into a new folder, and would compile it again. With this code, the
+sessions of a cluster share the bytecode of equal sources."""
 OPEN_MODULES = [
     f"--add-opens=java.base/{name}=ALL-UNNAMED"
     for name in ("java.nio", "sun.nio.ch", "java.lang", "java.lang.invoke", "java.util")
@@ -67,8 +88,9 @@ def make_python(folder: Path, packages=PACKAGES + POLARS) -> Path:
             if path.exists():
                 (site / path.name).symlink_to(path)
     if ci_or_full(ci=True, full=False):
-        (site / "freeze_survivors.py").write_text(FREEZE_SURVIVORS)
-        (site / "freeze_survivors.pth").write_text("import freeze_survivors")
+        (folder / "bytecode").mkdir()
+        (site / "savings.py").write_text(FREEZE_SURVIVORS + COMPILE_ONCE)
+        (site / "savings.pth").write_text("import savings")
     return folder / "bin" / "python"
 
 

@@ -18,10 +18,12 @@ import psutil
 import pytest
 from code_rules import ROOT
 from documented_examples import blocks_of
+from in_process import InProcess
 from mapreduce.loading import portable
 from mapreduce.orders import JOBS, files_of, write_orders
 from mapreduce.spark import notebook_cells
 from mapreduce.spark.spark_cluster import SparkCluster
+from mapreduce.spark.table_programs import ONE_OF_EACH_KIND, check_program, run_programs
 from mapreduce.text.sample_documents import counts_of, one_of_each, wiki, wiki_page, write
 from s3_server import s3_server
 from support import ci_or_full, engine, engine_command, eventually, in_soak, run
@@ -211,13 +213,17 @@ else:
 def run_notebook(cluster, builder, scratch, *more):
     first = f"from pyspark.sql import SparkSession\nspark = {builder}.getOrCreate()"
     cells = [f"{first}\nON = dict(on=spark, scratch={scratch!r})", *CELLS.split("# %%\n")]
-    cells += [*notebook_cells.cells(suite := Path("suite").absolute()), *more, CANCELLED]
+    cells += notebook_cells.MISLEADING
+    if has_suite := ci_or_full(ci=False, full=True):  # in CI, `test_spark.py` runs it
+        cells.append(notebook_cells.portable_cell(suite := Path("suite").absolute()))
+    cells += [*more, CANCELLED]
     Path("cells.json").write_text(json.dumps([(c, c == notebook_cells.FAILING) for c in cells]))
     environment = os.environ | cluster.environment | {"IPYTHONDIR": os.path.abspath("ipython")}
     environment |= {"PYSPARK_PYTHON": str(cluster.python), "SPARK_LOCAL_IP": "127.0.0.1"}
     ran = run([sys.executable, "-c", NOTEBOOK], env=environment, timeout=None)
     assert ran.code == 0, ran.out[-6000:] + ran.err[-3000:]
-    portable.check(suite)
+    if has_suite:
+        portable.check(suite)
     return ran
 
 
@@ -476,13 +482,25 @@ class TestConnect:
     def cluster(cls, s3, tmp_path_factory):
         with started(tmp_path_factory, is_old=False) as running:
             running.connect = running.start_connect()
-            yield running
+            with shared_session():  # for the jobs that this process submits
+                yield running
 
     def test_notebook_keeps_its_session(self, cluster, s3, bucket):
         builder = f"SparkSession.builder.remote({cluster.connect!r})"
         ran = run_notebook(cluster, builder, f"s3://{bucket}/scratch", COUNT_AS_ON_YARN)
         assert ran.err.count("spark.executor.memoryOverhead=1152m") == 1
         assert not objects_of(s3, bucket, "scratch")
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def programs(cls, cluster, tmp_path_factory):
+        """The folder of each program, after it has run."""
+        builder = f"SparkSession.builder.remote({cluster.connect!r})"
+        return run_programs(ONE_OF_EACH_KIND, cluster, builder, tmp_path_factory)
+
+    @pytest.mark.parametrize("name", ONE_OF_EACH_KIND)
+    def test_program_gives_the_inline_result_or_a_message(self, programs, tmp_path, name):
+        check_program(name, programs[name], tmp_path)
 
     @in_soak
     def test_from_s3_to_s3_with_a_killed_executor(self, cluster, s3, bucket):
@@ -491,14 +509,14 @@ class TestConnect:
     def test_count_from_s3_to_s3_with_a_killed_executor(self, cluster, bucket):
         count_with_a_killed_executor(cluster, "--on", cluster.connect)
 
-    def test_killed_count_with_a_remote_scratch_is_resumed(self, cluster, s3, bucket):
+    def test_killed_count_with_a_remote_scratch_is_resumed(self, cluster, s3, bucket, capsys):
         write_texts(s3, bucket)
         words = ["count", f"s3://{bucket}/texts", "--out", "f.parquet", "--by", "document"]
         words += ["--scratch", f"s3://{bucket}/scratch", "--on", cluster.connect, "--reducers", 2]
         assert engine(*words, code=KILL_BEFORE_THE_TABLE).code == -signal.SIGKILL
         assert objects_of(s3, bucket, "scratch")
         assert not Path("f.parquet").exists()
-        ran = engine(*words, "--resume")
+        ran = InProcess(capsys)(*words, "--resume")
         assert ran.code == 0, ran.err
         assert Path("f.parquet").read_bytes() == local_table("local.parquet", "--by", "document")
         assert not objects_of(s3, bucket, "scratch")
@@ -528,23 +546,24 @@ class TestConnect:
         assert_as_local(found, *words[:2], output_format=form)
         assert totals[1] - totals[0] < 300_000 < max(map(len, found.values()))
 
-    def test_own_output_inside_the_input_gives_no_warning(self, cluster, s3, bucket):
+    def test_own_output_inside_the_input_gives_no_warning(self, cluster, s3, bucket, capsys):
         for folder in ("out", "killed"):
             s3.put_object(Bucket=bucket, Key=f"{folder}/.job/1f/archive", Body=b"a")
         words = ("wordcount", f"s3://{bucket}", "--out", f"s3://{bucket}/out", "--resume")
-        ran = engine("mr", "run", *words, "--on", cluster.connect)
+        ran = InProcess(capsys, "mr", "run")(*words, "--on", cluster.connect)
         assert (ran.code, ran.err.count("was left out")) == (0, 1), ran.err
         assert "killed was left out" in ran.err
 
-    def test_resume_repeats_no_finished_step(self, cluster, s3, bucket):
+    def test_resume_repeats_no_finished_step(self, cluster, s3, bucket, capsys):
         inputs = [f"s3://{bucket}/{name}.csv" for name in ("orders", "cities")]
         words = ["mr", "run", f"{JOBS}:Report", *inputs, "--out", f"s3://{bucket}/out"]
         words += ["--on", cluster.connect, "--reducers", 2, "--set", f"calls={Path.cwd()}/calls"]
         line = ["sh", "-c", 'echo $$ > calls.pid; exec "$@"', "sh", *engine_command(*words)]
         killed = subprocess.run(line, env=os.environ | {"TMPDIR": os.getcwd()})
         assert killed.returncode == -signal.SIGKILL
-        assert "finish it with --resume" in engine(*words).err
-        ran = engine(*words, "--resume")
+        command = InProcess(capsys, *words[:2])
+        assert "finish it with --resume" in command(*words[2:]).err
+        ran = command(*words[2:], "--resume")
         assert ran.code == 0, ran.err
         assert Path("calls").read_text() == "hhh"
         assert_as_local(objects_of(s3, bucket, "out"), words[2], "orders.csv", "cities.csv")
@@ -563,7 +582,6 @@ class TestConnect:
         assert "install the manylinux wheel" in ran.err
 
     def test_documents_stems_and_lemmas_are_those_of_a_local_run(self, cluster):
-        with shared_session():
-            compare_documents(cluster.connect)
-            compare_word_forms(cluster.connect, stem="french")
-            compare_word_forms(cluster.connect, lemmas={"eaux": "eau"})
+        compare_documents(cluster.connect)
+        compare_word_forms(cluster.connect, stem="french")
+        compare_word_forms(cluster.connect, lemmas={"eaux": "eau"})

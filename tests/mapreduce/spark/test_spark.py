@@ -296,7 +296,7 @@ def test_second_round_for_the_columns_with_a_hidden_manifest(cluster, project):
         ("BatchTotals", "text"),
         ("Tables", "parquet"),
         ("Largest", "jsonl"),
-        ("Report", "text"),
+        pytest.param("Report", "text", marks=in_soak),  # CI runs it with Spark Connect
         *ci_or_full([], [("Large", "parquet"), ("Means", "text"), ("Customers", "text")]),
     ],
 )
@@ -316,7 +316,7 @@ def test_tf_idf_and_page_rank(cluster, project, name):
 
 def test_cells_that_exec_runs_send_their_classes_and_values(cluster, tmp_path):
     space = {"ON": {"on": cluster.address, "conf": cluster.settings() | SETTINGS, "scratch": "."}}
-    for cell in notebook_cells.cells(tmp_path / "suite"):
+    for cell in (*notebook_cells.MISLEADING, notebook_cells.portable_cell(tmp_path / "suite")):
         with suppress(*[ZeroDivisionError] * (cell == notebook_cells.FAILING)):
             exec(cell, space)
     portable.check(tmp_path / "suite")
