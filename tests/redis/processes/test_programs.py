@@ -72,10 +72,9 @@ def test_socket_io_servers_at_two_replicas_see_all_clients(gateways: Addresses) 
 
 # --- on a sharded store ---------------------------------------------------------------------------
 
-WITH_HASH_TAG = (
-    "bee_queue.js", "bull.js", "bullmq.js", "celery.py", "dramatiq.py", "python_redis_lock.py",
-    "rq.py", "taskiq.py",
-)  # fmt: skip
+WITH_HASH_TAG = ["bull.js", "dramatiq.py", "python_redis_lock.py", "taskiq.py"]
+WITH_HASH_TAG += ci_or_full([], ["bee_queue.js", "bullmq.js", "celery.py", "rq.py"])
+"""In CI, test_queues.py runs BullMQ, Celery and RQ on a sharded store."""
 
 
 @pytest.fixture(scope="module")

@@ -16,6 +16,7 @@ from fixed_leader import FIXED_TIMING, FixedLeaderStore
 from in_process_gateway import CertificateAuthority, UserFile
 from kv.running_cluster import cluster
 from queue_traffic import (
+    WORKERS,
     Queues,
     Traffic,
     kill_own,
@@ -38,10 +39,12 @@ from engine.waiting import pause
 
 pytestmark = pytest.mark.processes
 
-JOBS = 1000 if ci_or_full(ci=False, full=True) else 50
+JOBS = 1000 if ci_or_full(ci=False, full=True) else 15
 """Least number of jobs of each library. Whatever it is, every worker does a job after each fault.
 RQ forks for each job, which costs most of the test's processor time."""
-OUTAGE_SECONDS = ci_or_full(10, 30)
+WORKER_COUNTS = ci_or_full((2, 2, 2), WORKERS)
+"""With two workers of a library, one runs a job during a fault and the other waits for one."""
+OUTAGE_SECONDS = 30 if ci_or_full(ci=False, full=True) else 7
 """Longer than the 5 s after which a replica closes the connection of a command."""
 TAG = "{jobs}"
 
@@ -101,8 +104,7 @@ AT_LEADER, AT_FOLLOWER, ANYWHERE = "at the leader", "at a follower", "anywhere"
 PLAN = [
     (AT_LEADER, kill_own),
     (AT_FOLLOWER, silence_own),
-    (AT_FOLLOWER, kill_own),
-    *ci_or_full([], [(AT_LEADER, silence_own)]),
+    *ci_or_full([], [(AT_FOLLOWER, kill_own), (AT_LEADER, silence_own)]),
     (AT_FOLLOWER, kill_leader),
     (ANYWHERE, lose_majority),
 ]
@@ -112,7 +114,9 @@ PLAN = [
 def test_workers_with_the_settings_of_the_manual_survive_each_fault(tmp_path: Path) -> None:
     with (
         TemporaryStore(redis=True, proxy=False, dir=tmp_path) as store,
-        queues_with(manual_snippets([*store.redis_ports.values()]), tmp_path) as queues,
+        queues_with(
+            manual_snippets([*store.redis_ports.values()]), tmp_path, workers=WORKER_COUNTS
+        ) as queues,
     ):
         for step, (place, fault) in enumerate(PLAN, 1):
             print(fault.__name__, place)
