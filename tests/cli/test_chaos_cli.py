@@ -14,7 +14,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import WATCHDOG, check_speed, engine, eventually, first_seed, status_after
+from support import WATCHDOG, check_speed, engine, eventually, first_seed, in_soak, status_after
 
 from engine.testing.chaos.fault_plan import FAULT_KINDS, Fault, plan_to_json
 from engine.testing.chaos.mutants import MUTANTS
@@ -187,8 +187,9 @@ def test_mutant_needs_consent_flag() -> None:
 
 
 @pytest.mark.usefixtures("library")
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=in_soak)])
 def test_signal_ends_all_replicas(number: signal.Signals, tmp_path: Path) -> None:
+    """In CI, the next test sends SIGTERM."""
     with _running(tmp_path, "--replicas", "3", "--seed", str(first_seed())) as process:
         children = psutil.Process(process.pid).children(recursive=True)
         assert len(children) >= 3

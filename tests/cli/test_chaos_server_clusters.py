@@ -116,7 +116,7 @@ def etcd(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_etcd_passes(etcd: None) -> None:
-    """Only a soak gives etcd all kinds of faults. The small Raft gets them in every run."""
+    """Only a soak gives etcd all kinds of faults. In CI, the small Raft gets the others."""
     kinds = ci_or_full(["pause", "power-loss"], list(KINDS))
     report = report_of("ok", ETCD, ONE_ROUND, f"--only={','.join(kinds)}", "--evidence=run")
     faults = report["faults"]
@@ -158,13 +158,15 @@ def test_example_for_a_students_raft_finds_a_lost_write(monkeypatch: pytest.Monk
 @pytest.mark.parametrize(
     ("flags", "kinds"),
     [
-        ("--nodes=1 --only=pause,power-loss", 2),
-        ("--nodes=3", 5),
+        ("--nodes=1 --only=pause", 1),
+        ("--nodes=3 --only=partition,torn-write", 2),
         pytest.param("--nodes=1", 4, marks=in_soak),
+        pytest.param("--nodes=3", 5, marks=in_soak),
         pytest.param("--nodes=5", 5, marks=in_soak),
     ],
 )
 def test_correct_raft_passes_and_leaves_nothing(flags: str, kinds: int) -> None:
+    """Other tests of CI let three nodes pass a pause, a kill and a power loss."""
     report = report_of("ok", RAFT, ONE_ROUND, *flags.split())
     assert len({fault["kind"] for fault in report["faults"]}) == kinds
     assert (report["outages"], os.listdir()) == ([], ["cluster.py"])

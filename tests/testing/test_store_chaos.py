@@ -184,8 +184,11 @@ def test_sharded_store_survives_wrong_folders_and_a_lost_controller(
 
 
 @pytest.mark.usefixtures("no_deadlines")
-@pytest.mark.parametrize("sharded", [False, True], ids=["plain", "sharded"])
+@pytest.mark.parametrize(
+    "sharded", [pytest.param(False, marks=in_soak), True], ids=["plain", "sharded"]
+)
 def test_full_and_slow_disks_take_effect(sharded: bool, tmp_path: Path) -> None:
+    """In CI, `test_store_passes_chaos_run` gives a plain store these faults."""
     kinds = ["full-disk:majority", "slow-sync:all", "full-disk-restart:all"]
     faults = [(kind, 0.1) for kind in kinds + ["move:quiet"] * sharded]
     report = attack(tmp_path / "run", faults, 1, replicas=3, factor=1 + sharded).report()
@@ -252,9 +255,10 @@ def test_mutant_store_fails(switch: str, seed: int, tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("no_deadlines")
-@pytest.mark.parametrize("switch", ci_or_full(["no-fsync"], ["no-fsync", "skip-crc"]))
+@pytest.mark.parametrize("switch", ["no-fsync", "skip-crc"])
+@in_soak
 def test_mutant_passes_without_its_fault(switch: str, tmp_path: Path) -> None:
-    """Without its fault a mutant is not detected, so the other tests detect nothing else."""
+    """Without its fault a mutant is not detected, so the test above detects nothing else."""
     report = attack(tmp_path / "run", [("kill:all", 0.1)], 1, switch).report()
     assert report["verdict"] == "ok", report["violations"]
 
@@ -266,6 +270,9 @@ def test_unmutated_store_survives_same_faults(tmp_path: Path) -> None:
     faults = [fault for fault, _ in UNSAFE.values()]
     assert [kind for kind, _ in faults] == [one.fault for one in MUTANTS.values()]
     faults = [fault for fault in faults if not needs_shards([fault[0].partition(":")[0]])]
+    # In CI, `test_store_passes_chaos_run` has a pause and a restart on full disks.
+    left_out = ci_or_full(("pause", "full-disk-restart"), ())
+    faults = [fault for fault in faults if not fault[0].startswith(left_out)]
     report = attack(tmp_path / "run", faults, 1).report()
     assert report["verdict"] == "ok", report["violations"]
 

@@ -20,14 +20,17 @@ from engine.kv.server.disk_watch import DATA_COPIES, RESERVED_BYTES
 
 pytestmark = pytest.mark.processes
 MIB = 1 << 20
-stores = pytest.mark.parametrize(
-    ("verb", "flags", "replicas"),
-    [
-        ("kv", ("--replicas", 3), 3),
-        ("shards", ("--replicas", 1, "--groups", 2, "--shards", 4), 2),
-    ],
-    ids=["three", "sharded"],
-)
+STORES = {
+    "three": ("kv", ("--replicas", 3), 3),
+    "sharded": ("shards", ("--replicas", 1, "--groups", 2, "--shards", 4), 2),
+}
+
+
+def stores(in_ci: str) -> pytest.MarkDecorator:
+    """Return a mark that runs a test with one of `STORES` in CI, and with all in a soak."""
+    names = ci_or_full([in_ci], list(STORES))
+    cases = [STORES[name] for name in names]
+    return pytest.mark.parametrize(("verb", "flags", "replicas"), cases, ids=names)
 
 
 @pytest.fixture
@@ -86,7 +89,7 @@ def redis_client(up: dict[str, Any]) -> RawRedisClient:
     return RawRedisClient((host, int(port)))
 
 
-@stores
+@stores(in_ci="sharded")
 def test_store_at_the_quota_of_its_disk_is_rewritten_and_emptied(
     disk: Path, verb: str, flags: tuple[object, ...], replicas: int
 ) -> None:
@@ -150,7 +153,7 @@ def test_redis_port_frees_space_at_the_quota_of_the_disk(disk: Path) -> None:
         assert client.call("FLUSHDB") == client.call("SET", "a", "b") == b"+OK\r\n"
 
 
-@stores
+@stores(in_ci="three")
 def test_store_that_has_filled_its_disk_is_emptied(
     disk: Path, verb: str, flags: tuple[object, ...], replicas: int
 ) -> None:
