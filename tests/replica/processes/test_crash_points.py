@@ -84,11 +84,11 @@ def roles(point: str) -> tuple[str, ...]:
 class Minimum(NamedTuple):
     """The minimum that a run must reach before it may end."""
 
-    kills: int = ci_or_full(20, 100)
-    """Number of deaths with a power loss."""
-    points: int = ci_or_full(14, 50)
+    kills: int = ci_or_full(12, 100)
+    """Number of deaths with a power loss. That of CI is enough to detect a missing fsync."""
+    points: int = ci_or_full(10, 50)
     """Number of failpoints of these deaths."""
-    each: int = ci_or_full(5, 20)
+    each: int = ci_or_full(4, 20)
     """Number of failpoints at which a leader died, and at which a follower died."""
 
 

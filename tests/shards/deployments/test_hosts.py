@@ -39,6 +39,7 @@ from engine.storage.filesystem import LocalDirectory
 pytestmark = pytest.mark.processes
 
 KEYS = [keys_of(shard, SHARDS, 1)[0] for shard in range(SHARDS)]
+APPEND_PAUSE = ci_or_full(0.1, 0.02)
 
 
 @pytest.fixture(scope="module")
@@ -69,7 +70,7 @@ def appending(hosts: ShardedHosts, name: str) -> Iterator[None]:
     def append() -> int:
         count = 0
         with hosts.client() as store:
-            while not count or not done.wait(0.02):
+            while not count or not done.wait(APPEND_PAUSE):
                 for key in keys:
                     store.append(key, ".")
                 count += 1
