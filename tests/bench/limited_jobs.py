@@ -32,7 +32,7 @@ class Lines(Job):
 class Ballast(Lines):
     def __init__(self, **settings):
         super().__init__(**settings)
-        self.ballast = b"x" * 100_000_000
+        self.ballast = b"x" * 50_000_000
 
 
 class SlowStart(Lines):

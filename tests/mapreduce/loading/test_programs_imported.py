@@ -8,7 +8,7 @@ from harness import start
 from mapreduce.loading.program_table import ONE_PROCESS, THREAD
 from mapreduce.output_jobs import output_lines
 from mapreduce.web_servers import serving
-from support import engine, eventually, import_or_skip
+from support import engine, eventually, import_or_skip, in_soak
 
 __all__ = ["start"]
 
@@ -75,12 +75,22 @@ def run_job(statement, *flags):
     return ran
 
 
-@pytest.mark.parametrize("flags", [(), ("--workers=2",)], ids=["socket pair", "ZeroMQ"])
-@pytest.mark.parametrize("effect", EFFECTS)
-def test_job_with_an_effect_runs_in_one_process(effect, flags):
+TRANSPORT_FLAGS = {"socket pair": (), "ZeroMQ": ("--workers=2",)}
+
+
+@pytest.mark.parametrize(
+    ("effect", "transport"),
+    [
+        pytest.param(effect, transport, marks=() if position == turn % 2 else in_soak)
+        for turn, effect in enumerate(EFFECTS)
+        for position, transport in enumerate(TRANSPORT_FLAGS)
+    ],
+)
+def test_job_with_an_effect_runs_in_one_process(effect, transport):
+    """In CI, the transports take turns."""
     if effect in ("polars", "pyarrow"):
         import_or_skip(effect, "test-extras")
-    ran = run_job(EFFECTS[effect], *flags)
+    ran = run_job(EFFECTS[effect], *TRANSPORT_FLAGS[transport])
     assert (ran.code, output_lines()) == (0, ["a 1"])
     assert ONE_PROCESS in ran.err
     assert "job.py, line 2 would" in ran.err

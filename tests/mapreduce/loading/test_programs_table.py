@@ -1,6 +1,7 @@
 """Each program of the table, in each way of starting it. The tests of Spark have its column.
 
-CI runs each program in a script, as a command, and beside a thread. The soak runs the whole table.
+CI runs each program in a script, as a command, and beside a thread, except that the two slow ones
+with scikit-learn run once. The soak runs the whole table.
 """
 
 import sys
@@ -44,15 +45,20 @@ NOTEBOOKS_IN_CI = (
     "pool of Polars",
     "pool of the program",
 )
+GUARD_MATTERS = ("prepared folder", *(name for name, one in PROGRAMS.items() if one.unsendable))
+"""Programs whose workers may have to import the script, where a guard changes what they run."""
+FITTED, POOLS = "fitted pipeline", "pools of BLAS, OpenMP and Arrow"
+"""The slow programs. The first is hard to send to a worker, and the second is hard to fork."""
 
 
-def in_turns(ways, *, in_ci):
-    """Run a test with each program in each way. In CI the ways take turns: a program gets `in_ci`
-    of them, or only one if it imports a large library."""
+def in_turns(ways, *, all_ways=(), only_in_soak=()):
+    """Run a test with each program in each way. In CI the ways take turns, so a program gets one of
+    them, unless it is named in `all_ways` or `only_in_soak`."""
     cases = []
-    for turn, (name, program) in enumerate(PROGRAMS.items()):
+    for turn, name in enumerate(PROGRAMS):
         for position, way in enumerate(ways):
-            is_in_ci = (position - turn) % len(ways) < (1 if program.needs else in_ci)
+            has_turn = position == turn % len(ways) or name in all_ways
+            is_in_ci = has_turn and name not in only_in_soak
             cases.append(pytest.param(name, way, marks=() if is_in_ci else in_soak))
     return pytest.mark.parametrize(("program", "way"), cases, indirect=["program"])
 
@@ -94,7 +100,7 @@ def check_cell(program, messages, result, expected):
         assert result == expected
 
 
-@in_turns(SCRIPTS, in_ci=1)
+@in_turns(SCRIPTS, only_in_soak=[FITTED])
 def test_script(tmp_path, program, inline, way):
     messages = run_script(tmp_path, program, way)
     check_cell(program, messages, result_in(tmp_path), inline(program))
@@ -111,7 +117,7 @@ def test_notebook(tmp_path, program, inline, cell):
     check_cell(program, messages, result_in(tmp_path), inline(program))
 
 
-@in_turns(COMMAND_FLAGS, in_ci=1)
+@in_turns(COMMAND_FLAGS, only_in_soak=[FITTED, POOLS])
 def test_command(tmp_path, program, inline, way):
     Path("job.py").write_text(prepare(tmp_path, program) + program.setting)
     ran = engine("mr", "run", "job.py", "in", "--out=out", *COMMAND_FLAGS[way])
@@ -121,7 +127,7 @@ def test_command(tmp_path, program, inline, way):
         assert result_in(tmp_path) == inline(program)
 
 
-@in_turns(["plain", "guarded"], in_ci=2)
+@in_turns(["plain", "guarded"], all_ways=GUARD_MATTERS, only_in_soak=[POOLS])
 def test_script_with_a_thread(tmp_path, program, inline, way):
     messages = run_script(tmp_path, program, way, THREAD)
     if ONE_PROCESS in messages:

@@ -43,13 +43,13 @@ COMPILE_ONCE = """
 import _imp, hashlib, marshal, os, sys
 from importlib.machinery import SourceFileLoader
 
-def source_to_code(loader, data, path, original=SourceFileLoader.source_to_code):
-    if "/lib/engine/" not in path:
-        return original(loader, data, path)
+def source_to_code(loader, data, path, *more, original=SourceFileLoader.source_to_code, **named):
+    if named or "/lib/engine/" not in str(path):
+        return original(loader, data, path, *more, **named)
     cached = f"{sys.prefix}/bytecode/{hashlib.sha256(data).hexdigest()}"
     if not os.path.exists(cached):
         with open(new := f"{cached}.{os.urandom(8).hex()}", "wb") as file:
-            marshal.dump(original(loader, data, path), file)
+            marshal.dump(original(loader, data, path, *more), file)
         os.rename(new, cached)
     with open(cached, "rb") as file:
         code = marshal.loads(file.read())

@@ -184,7 +184,7 @@ def test_word_count_runs_its_kernel_and_decodes_on_executors(cluster, corpus):
     "flags",
     [
         ("--by", "document", "--ngram", "1-2"),
-        ("--against", "few"),
+        pytest.param(("--against", "few"), marks=in_soak),  # CI compares with Spark Connect
         ("--collocations", "--stop-words", "english"),
     ],
 )
