@@ -13,7 +13,7 @@ from _typeshed import ReadableBuffer
 LETTERS: str
 """Name of the Unicode table that the rule "letters" uses, such as "Unicode 14.0.0 L*"."""
 WORDS: str
-"""Name of the Unicode table that the rule "marks" uses, which has letters, combining marks and
+"""Name of the Unicode table for the word rule "marks". The table has letters, combining marks and
 zero-width joiners."""
 RULES: dict[str, str]
 """Maps each rule for what a word is ("marks", "letters") to the name of its Unicode table. The

@@ -65,8 +65,8 @@ _TWO_PASSES = "two passes"
 """Name of the entry in `JobPlanned.extra` that marks a job which reads its tar archives in two
 passes, for example because a later member replaces an earlier one."""
 FIXED_WORKERS = 16
-"""Number of workers that is assumed when the input is cut for a job whose output depends on its
-splits. The output is then the same for any real number of workers."""
+"""If a job's output depends on its splits, the input is cut as if for this many workers, or for one
+per reduce task if that is more. So the real number of workers does not affect the output."""
 
 
 class Plan(Record):

@@ -109,7 +109,7 @@ class PacketChannel(PacketReader):
         return bool(self._unsent)
 
     def send(self, packet: bytes) -> None:
-        """Queue a packet that is not empty, and `flush`."""
+        """Queue a packet and call `flush`. The packet must not be empty."""
         self._unsent += _framed(packet)
         self.flush()
 

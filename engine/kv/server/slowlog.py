@@ -177,9 +177,9 @@ class SlowLog:
     def on_reads_ended(
         self, frames: Frames, answers: Sequence[bytes] | None, now: Nanos, requests: int = -1
     ) -> None:
-        """Record the latencies of reads that have ended, and log them if they were slow. `answers`
-        is None if they were rejected. `requests` is the number of requests in the frames, or -1 if
-        the caller does not know it."""
+        """Record the latencies of answered reads, and log slow reads, also rejected ones. `answers`
+        is None if the reads were rejected. `requests` is the number of requests in the frames, or
+        -1 if the caller does not know it."""
         if answers is None:
             longest = now - self.read_round.arrived_at(0)
         else:

@@ -1,11 +1,12 @@
 """Bounded history of recent events, for watches.
 
-The history contains complete revisions only; earlier ones are *compacted*. A watch reads the events
-after a revision, and learns up to which revision they are complete, so it never examines an event
-twice. If the events that it needs are compacted, the client has to read the keys again.
+The history holds all events of each recent revision. Older revisions are discarded whole, which is
+called *compacting* them. A watch reads the events after a revision, and learns up to which revision
+they are complete, so it never examines an event twice. If the events that it needs are compacted,
+the client has to read the keys again.
 
-Invariants, which `EventHistory.check` asserts: the events are in the order of their revisions,
-which are after `compacted` and not after that of the state, and `bytes` is their size.
+`EventHistory.check` asserts these invariants: the events are sorted by revision, `compacted` < an
+event's revision <= the store's revision, and `bytes` is the total size of the events.
 """
 
 from __future__ import annotations

@@ -28,8 +28,9 @@ REPLY_DEPTH_MAX = 100
 LOG_LINES_MAX, LOG_LINE_BYTES_MAX = 10, 1000
 """Limits of `redis.log` in one run of a script."""
 ASSUMED_MAX, ASSUMED_BYTES_MAX = 16, 4096
-"""Limits on the commands, such as SET, for which a script assumes the reply OK instead of waiting:
-their number before the next round trip to the replica, and the size of each in bytes."""
+"""A script does not wait for a command such as SET, but assumes the reply OK. It queues at most
+`ASSUMED_MAX` such commands between round trips to the replica, each of at most `ASSUMED_BYTES_MAX`
+bytes."""
 ALWAYS_OK = {b"hmset", b"ltrim", b"mset", b"psetex", b"setex"}
 SHEBANG_FLAGS = {
     b"no-writes",

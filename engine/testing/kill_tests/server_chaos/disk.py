@@ -1,4 +1,5 @@
-"""The folder of a traced server: kills that are aimed at its file operations, and power losses."""
+"""Records a server's file operations, in order to kill the server at a chosen one, or to simulate a
+power loss in its data folder."""
 
 from __future__ import annotations
 
