@@ -58,7 +58,7 @@ _AS_PPTX = "save it as pptx"
 DECOMPRESS = "decompress it first"
 LEAVE_OUT = "leave it out of the inputs"
 FLAGS_THAT_LEAVE_OUT = "--exclude or --skip-unreadable"
-AS_PARQUET = 'give a built-in job its column with --field, or your own records = "parquet"'
+AS_PARQUET = 'name its column with --field (in a job of your own, set records = "parquet")'
 TO_PARQUET = "convert it to Parquet, for example with {} and pyarrow.parquet.write_table"
 PARQUET = "a Parquet file"
 _PDF, _DOCX, _EPUB = "a PDF document", "a Word document", "an e-book (EPUB)"
