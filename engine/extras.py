@@ -28,7 +28,7 @@ PACKAGES = {
     "spark": ("pyspark>=3.5,<5", "pyarrow>=15", "pandas>=2.2,<3"),
 }
 """The packages that each optional feature (an extra in pyproject.toml) needs. Error messages advise
-installing these packages by name, and not as `engine[EXTRA]`, since a package index may have
+installing these packages by name, and not as an extra of engine, since a package index may have
 another project with the name engine."""
 
 
