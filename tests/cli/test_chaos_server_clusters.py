@@ -116,8 +116,11 @@ def etcd(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_etcd_passes(etcd: None) -> None:
-    """Only a soak gives etcd all kinds of faults. In CI, the small Raft gets the others."""
-    kinds = ci_or_full(["pause", "power-loss"], list(KINDS))
+    """Only a soak gives etcd all kinds of faults. In CI, the small Raft gets the others.
+
+    A torn write strikes just before a sync, so it finds unsynced data under any schedule.
+    """
+    kinds = ci_or_full(["pause", "torn-write"], list(KINDS))
     report = report_of("ok", ETCD, ONE_ROUND, f"--only={','.join(kinds)}", "--evidence=run")
     faults = report["faults"]
     assert ({fault["kind"] for fault in faults}, report["left_out"]) == (set(kinds), None)
