@@ -13,12 +13,6 @@ from engine.errors import UsageError
 from engine.replicated.definition import load_class
 from engine.testing.kill_tests.class_calls import calls_of_function, generated_calls
 
-pytestmark = pytest.mark.forked_programs(
-    "engine_cmd.instruments.chaos",
-    "engine_cmd.instruments.chaos_class",
-    "engine.testing.kill_tests.class_chaos",
-)
-
 CLASSES = Path(__file__).with_name("example_classes.py")
 PATIENCE = 30
 
