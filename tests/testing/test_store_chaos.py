@@ -215,7 +215,12 @@ def test_ten_minutes_of_full_and_slow_disks(sharded: bool, tmp_path: Path) -> No
 
 
 @pytest.mark.usefixtures("no_deadlines")
-def test_loss_of_entries_at_a_start_on_a_full_disk_is_found(tmp_path: Path) -> None:
+def test_loss_of_entries_at_a_start_on_a_full_disk_is_found(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If the mutant erases whole logs, the replicas forget each other and elect no leader. Only the
+    deadline for recovery reveals that, so this test must not wait for the watchdog."""
+    monkeypatch.setattr(runner, "RECOVERY_SECONDS", 30.0)
     faults = [UNSAFE["reuse-log"][0]] * FAULTS_MAX
     chaos = attack(tmp_path / "run", faults, 1, "reuse-log", replicas=3)
     assert chaos.verdict == "failed"
