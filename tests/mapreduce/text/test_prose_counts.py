@@ -7,7 +7,7 @@ from pydoc_data.topics import topics
 
 import pytest
 from mapreduce.corpora import PythonCount, counts, json_lines, write
-from support import engine
+from support import engine, import_or_skip
 
 from engine.errors import UsageError
 from engine.mapreduce import count
@@ -32,6 +32,7 @@ def test_job_takes_the_rule(job):
 
 def test_editions_that_differ_in_typography_have_no_keywords():
     """Python's manual has curly apostrophes, and marks italics with asterisks."""
+    import_or_skip("pyarrow", "parquet")
     typeset = "\n".join(topics.values()).replace("_", " ")
     write("typeset.txt", typeset)
     write(
@@ -68,6 +69,7 @@ def test_default_rule_follows_the_options(options, expected):
 
 
 def test_stop_words_of_a_language_include_its_elisions():
+    import_or_skip("bm25s", "text")
     text = write("a.txt", "L'eau, d’eau qu'il boit aujourd'hui")
     found = count(text, lower=True, language="fr", stop_words="french")
     assert found == {"eau": 2, "boit": 1, "aujourd'hui": 1}
@@ -96,6 +98,8 @@ def test_stop_words_of_a_language_include_its_elisions():
     ],
 )
 def test_one_line_names_the_rule_if_the_text_needs_it(texts, options, advice, capsys):
+    if "stem" in options:
+        import_or_skip("Stemmer", "text")
     count([write(f"{n}.txt", text) for n, text in enumerate(texts)], **options)
     lines = capsys.readouterr().err.splitlines()
     assert [advice in line for line in lines] == ([True] if advice else [])
