@@ -28,8 +28,8 @@ COUNTERS = ("engine", LIMIT, TUNED_RUST, STD_RUST)
 STORES = {"ours": "engine", "etcd": "etcd", "redis": "Redis"}
 LOADS = {"put": "Durable writes", "get": "Reads"}
 FULL_BYTES, FULL_ROUNDS, FULL_SECONDS = 0.99e9, 5, 1.0
-"""What results need to count as a full run: the minimum size of the large corpora, number of
-rounds, and seconds of each measurement of a store."""
+"""Results count as a full run only if they reach these minimums: the size of the large corpora, the
+number of rounds, and the seconds of each measurement of a store."""
 
 MARGIN, PANEL, NAMES, BAR, LINE = 16, 280, 78, 130, 17
 """Sizes in pixels: the margin around the picture; the widths of a panel, of its column of names and

@@ -34,7 +34,7 @@ INSTALLATIONS = {
     "java": "openjdk-17-jre-headless",
     "unshare": "util-linux",
 }
-"""What to install to get a program, for programs that are not in a Debian package of the same
+"""Maps a program to the package that provides it, unless that is a Debian package of the same
 name."""
 TUNED_RUST, STD_RUST = "Rust, tuned", "Rust, std"
 
