@@ -31,6 +31,7 @@ from libc.string cimport memchr, memcpy, memset, strerror
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 import collections.abc
+import functools
 import itertools
 import operator
 
@@ -45,8 +46,6 @@ cdef extern from "Python.h":
     bint PyUnicode_CheckExact(object)
     bint PyUnicode_IS_ASCII(object)
     bint PyTuple_CheckExact(object)
-    int Py_EnterRecursiveCall(const char *) except *
-    void Py_LeaveRecursiveCall()
     Py_ssize_t Py_REFCNT(PyObject *)
     long long PyLong_AsLongLongAndOverflow(object, int *) except? -1
     long long long_or_overflow "PyLong_AsLongLongAndOverflow"(object, int *) noexcept  # of an int

@@ -14,6 +14,10 @@ cdef enum:
     # it existed before, or is already counted. A new value has two or three references.
     SHARED_COUNT = 8
 
+    # Levels of Parquet's maps and structs in one value. Each level takes a packer and its share of
+    # the C stack, and Python 3.12's own limit of recursion is too high to protect that stack.
+    STRUCT_DEPTH_MAX = 128
+
     # Indexes of the 64-bit words of a progress page, which engine/mapreduce/progress.py describes.
     PAGE_BEAT = 0
     PAGE_RECORD = 4
@@ -40,12 +44,16 @@ cdef object to_extension = shuffle_values.to_extension
 cdef object from_extension = shuffle_values.from_extension
 
 
-cdef object new_packer(Py_ssize_t buffer_bytes):
+cdef object new_packer(Py_ssize_t buffer_bytes, int depth=0):
+    """Return a packer for values that lie inside `depth` maps and structs."""
+    if depth > STRUCT_DEPTH_MAX:
+        raise ValueError(f"it has more than {STRUCT_DEPTH_MAX} levels of maps and structs")
+    convert = CONVERTER_BY_DEPTH[depth]
     # Without `strict_types`, msgpack would take the maps and structs of Parquet for plain dicts.
-    return Packer(default=_to_packable, strict_types=True, buf_size=buffer_bytes)
+    return Packer(default=convert, strict_types=True, buf_size=buffer_bytes)
 
 
-def _to_packable(value):
+def _to_packable(int depth, value):
     """Convert a value whose exact type msgpack does not know to one that it can encode."""
     if isinstance(value, (tuple, list)):
         return list(value)
@@ -53,12 +61,13 @@ def _to_packable(value):
         if type(value) is not ParquetMap and type(value) is not ParquetStruct:
             return dict(value)
         code = MAP if type(value) is ParquetMap else STRUCT
-        Py_EnterRecursiveCall(" in a map or struct")  # which may contain itself
-        try:
-            return new_tuple(ExtType, (code, new_packer(256).pack(dict(value))))
-        finally:
-            Py_LeaveRecursiveCall()
+        return new_tuple(ExtType, (code, new_packer(256, depth + 1).pack(dict(value))))
     return to_extension(value)
+
+
+cdef list CONVERTER_BY_DEPTH = [
+    functools.partial(_to_packable, depth) for depth in range(STRUCT_DEPTH_MAX + 1)
+]
 
 
 def _from_extension(code, data):

@@ -169,8 +169,15 @@ def test_maps_and_structs_of_parquet_keep_their_classes():
 def test_struct_that_contains_itself_is_refused():
     value = ParquetStruct()
     value["self"] = value
-    with pytest.raises(TypeError, match="cannot be stored"):
+    with pytest.raises(TypeError, match="cannot be stored: it has more than 128 levels"):
         shuffled([("k", value)])
+
+
+def test_struct_of_the_greatest_depth_is_kept():
+    value = 1
+    for _ in range(128):
+        value = ParquetStruct(inner=value)
+    assert shuffled([("k", value)]) == [[("k", [value])]]
 
 
 def test_equal_sets_have_equal_bytes():
