@@ -773,6 +773,7 @@ from engine.mapreduce.execution import worker
 from engine.runtime.workers.progress_pages import ProgressPages
 app, pages, folder = sys.argv[1:]
 ProgressPages.create(pages, 1)
+frozen_at_start = gc.get_freeze_count()  # Python 3.12 starts with some
 given = m.JobConfig(7, app, (), 1, 1 << 20, folder, folder, pages, 0, 0, "")
 class FakeDialer:
     incoming = [given]
@@ -782,7 +783,8 @@ class FakeDialer:
         if self.incoming:
             return self.incoming.pop()
         phase = ProgressPages.attach(pages).read(0)[progress.PHASE]
-        print(json.dumps([gc.isenabled(), gc.get_threshold(), gc.get_freeze_count() > 0, phase]))
+        has_frozen = gc.get_freeze_count() > frozen_at_start
+        print(json.dumps([gc.isenabled(), gc.get_threshold(), has_frozen, phase]))
         return m.Stop("done")
 worker._serve(FakeDialer(), None)
 """
