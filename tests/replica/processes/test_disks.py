@@ -193,7 +193,15 @@ def test_follower_without_space_for_a_snapshot_counts_as_full(folder: Path) -> N
         group.powers[behind].heal()
         eventually(lambda: group.await_status(behind).last > dropped, "the snapshot")
         eventually(lambda: not group.await_status(behind).full, "space to be noticed")
-        client.submit(b"stored by the follower that has caught up")
+
+        def is_accepted() -> bool:
+            try:
+                client.submit(b"stored by the follower that has caught up")
+            except NoSpaceError:
+                return False
+            return True
+
+        eventually(is_accepted, "the leader to learn of the space from the follower's next reply")
         group.powers[other].heal()
 
 
