@@ -9,7 +9,8 @@ PIP_INSTALL = -m pip install --quiet $(PINNED)
 STEP = PYTHONUNBUFFERED=1 $(PYTHON) .ci/step.py
 INSTALL = $(STEP) 'Installing pip' $(PY) $(PIP_INSTALL) --upgrade pip \
 	&& $(STEP) 'Building engine and installing it in $(VENV), which takes about two minutes' \
-	$(PY) -m pip install --verbose $(PINNED) $(if $(CONSTRAINTS),--build-constraint $(CONSTRAINTS)) --editable '.[build]'
+	$(PY) -m pip install --verbose $(PINNED) $(if $(CONSTRAINTS),--build-constraint $(CONSTRAINTS)) --editable '.[build]' \
+	&& ln -sf "$(CURDIR)/.ci/editable_finder.py" $(VENV)/lib/*/site-packages/__editable___engine_*_finder.py
 REBUILD = $(STEP) 'Building the kernels that have changed' $(PY) setup.py build_ext --inplace
 TEXTS ?= texts
 OUT ?= out/words.csv

@@ -306,8 +306,7 @@ def loaded_by(*arguments: str) -> set[str]:
 
 
 def test_version_imports_next_to_nothing() -> None:
-    """Compared with the imports of any interpreter here, including the hook of an editable
-    installation."""
+    """Compared with the imports of any interpreter here."""
     loaded = loaded_by("-m", "engine_cmd.main", "--version") - loaded_by("-m", "this")
     assert {name for name in loaded if name.startswith("engine")} <= {"engine", "engine_cmd"}
     assert "engine" in loaded
