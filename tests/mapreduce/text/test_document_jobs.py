@@ -23,7 +23,7 @@ from mapreduce.text.sample_documents import (
     write,
     zipped,
 )
-from support import engine, engine_command, eventually, import_or_skip, is_running
+from support import engine, engine_command, eventually, import_or_skip, in_soak, is_running
 
 from engine.mapreduce.inputs.blocks import Reading
 from engine.mapreduce.inputs.documents import DocumentReader
@@ -141,7 +141,11 @@ def test_plain_text_word_documents_and_dumps_need_no_package():
 
 @pytest.mark.parametrize(
     ("victim", "kind", "count"),
-    [("job", "MediaWiki", 60_000), ("extraction", "WARC", 12_000), ("job", "mail", 12_000)],
+    [
+        ("job", "MediaWiki", 60_000),
+        ("extraction", "WARC", 12_000),
+        pytest.param("job", "mail", 12_000, marks=in_soak),
+    ],
 )
 def test_dump_has_the_same_counts_after_a_kill(victim, kind, count):
     texts = [f"w{'a' * (n % 7)} w{'b' * (n % 9)}" for n in range(count)]

@@ -38,7 +38,7 @@ assert sys.argv[1] == "consistent" or a >= len(sys.stdin.readlines())
         ("delete", "full", True, False),  # the removal of the journal is not synced
         ("delete", "extra", True, True),
         pytest.param("wal", "off", False, False, marks=in_soak),
-        ("wal", "normal", True, False),
+        pytest.param("wal", "normal", True, False, marks=in_soak),
         ("wal", "full", True, True),
         pytest.param("wal", "extra", True, True, marks=in_soak),
     ],
