@@ -56,6 +56,8 @@ UNSAFE = {
 }
 """The mutants, each with the fault that reveals it and the class of the expected violation. Which
 check notices it first depends on timing."""
+EMPTY_REPLICA = "of term 0, applied 0 of 0"
+"""How a violation describes a replica that has lost its whole log."""
 PATIENCE = 6
 """Factor of all timeouts of a sharded store, whose clients wait for moves."""
 REPLICAS = ci_or_full(3, 5)
@@ -224,6 +226,9 @@ def test_loss_of_entries_at_a_start_on_a_full_disk_is_found(
     faults = [UNSAFE["reuse-log"][0]] * FAULTS_MAX
     chaos = attack(tmp_path / "run", faults, 1, "reuse-log", replicas=3)
     assert chaos.verdict == "failed"
+    found = chaos.shared.violations
+    has_lost_logs = any(EMPTY_REPLICA in str(one) for one in found)
+    assert has_lost_logs or any(isinstance(one, WrongData) for one in found), found
 
 
 @pytest.mark.parametrize("target", ["all", "one"])
@@ -248,7 +253,7 @@ def test_mutant_store_fails(switch: str, seed: int, tmp_path: Path) -> None:
     report = chaos.report()
     assert report["verdict"] == "failed", "nothing was noticed"
     # A power loss may erase whole logs. The run then fails for lack of a leader, not a wrong value.
-    has_lost_logs = switch == "no-fsync" and "of term 0, applied 0 of 0" in report["violations"][0]
+    has_lost_logs = switch == "no-fsync" and EMPTY_REPLICA in report["violations"][0]
     is_expected = any(isinstance(one, expected) for one in chaos.shared.violations)
     assert is_expected or has_lost_logs, report["violations"]
     assert (tmp_path / "run" / "plan.json").exists()
