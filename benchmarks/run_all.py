@@ -35,8 +35,10 @@ FULL_OPTIONS = {
     "release": "--rounds 5",
     "crowds": "--lanes 1 --rounds 3",
     "queues": "--seconds 2 --jobs 1500 --faults 2",
+    "clusters": "--at-once 3",
 }
-"""Options with which the benchmarks yield all figures of docs/benchmarks.md."""
+"""Options with which `--full` runs the benchmarks. A few tables of docs/benchmarks.md need other
+options, such as a downloaded input, and give their own command."""
 
 
 def parse() -> tuple[argparse.Namespace, list[str]]:
@@ -48,7 +50,7 @@ def parse() -> tuple[argparse.Namespace, list[str]]:
     )
     add, size = parser.add_argument, parser.add_mutually_exclusive_group().add_argument
     size("--quick", action="store_true", help="small inputs and short turns")
-    size("--full", action="store_true", help="every figure of docs/benchmarks.md")
+    size("--full", action="store_true", help="all benchmarks, with their large inputs")
     about = f"of {','.join(MODULES)} (default: {','.join(HEADLINES)}; all with --full)"
     add("--run", type=partial(parse_names, tuple(MODULES)), help=about)
     add("--porcupine", metavar="PROGRAM", help="see checker/speed.py")
