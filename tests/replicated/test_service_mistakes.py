@@ -209,7 +209,12 @@ def test_long_election_timeout_keeps_a_silent_leader_and_delays_no_start(tmp_pat
             flags = "--detach", "--election-timeout", "600"
             assert engine("kv", "up", "--dir", str(tmp_path), *flags).code == 0
         leader_of(tmp_path)
-        eventually(lambda: len({(s.term, s.leader) for s in statuses_of(tmp_path).values()}) == 1)
+
+        def do_all_agree():
+            views = [(status.term, status.leader) for status in statuses_of(tmp_path).values()]
+            return len(views) == 3 and len(set(views)) == 1
+
+        eventually(do_all_agree, "all three replicas to know the leader")
         leader = leader_of(tmp_path)
         os.kill(leader.pid, signal.SIGSTOP)
         stack.callback(os.kill, leader.pid, signal.SIGCONT)
