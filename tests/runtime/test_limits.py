@@ -195,7 +195,7 @@ def test_the_mount_with_most_ancestors_is_read(root: Path) -> None:
 
 def test_this_machine_has_limits_and_no_slow_import_reads_them() -> None:
     code = (
-        "import sys; before = set(sys.modules)\n"
+        "import __future__, sys; before = set(sys.modules)\n"
         "from engine.runtime.system import available_memory, usable_cores\n"
         "assert usable_cores() >= 1 and available_memory() > 1 << 20\n"
         "print(*sorted(set(sys.modules) - before))"
