@@ -207,12 +207,12 @@ class Corpora(TableWorkload):
 
     def watched(self, title: str, size: int, given: Inputs) -> Footprint | None:
         """Run one word count and return its peak memory and disk use, or None if its output is
-        wrong."""
+        wrong or if it ended before the first sample."""
         peaks = Footprint(self.work)
         ours = self.engine("engine, sampled", given)._replace(watch=peaks.sample)
         (row,) = self.measure(size, [ours], [given], rounds=0)
         self.add_rows(title, row._replace(first=row.first._replace(tree=peaks.memory)))
-        return peaks if seconds(row) else None
+        return peaks if seconds(row) and peaks.coordinator else None
 
     # --- rows ------------------------------------------------------------------------------------
 

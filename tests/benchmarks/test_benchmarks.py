@@ -34,6 +34,7 @@ MODULES = {
     **{name: name for name in ("figures", "run", "run_all")},
     "checker": "checker.speed",
     "faults": "jobs.faults",
+    "footprint": "jobs.footprint",
     "store": "store.report",
 }
 GIGABYTE = 10**9
@@ -328,6 +329,19 @@ def test_tuned_rust_counts_like_engine(bench, tmp_path):
         file.write_bytes(texts[file.name])
     assert run([*program, "3", str(tmp_path / "answer"), *map(str, paths)]) == (0, "", "")
     assert (tmp_path / "answer").read_bytes().split(b"\n") == plain_counts(paths).split(b"\n")
+
+
+def test_footprint_has_the_memory_and_the_files_of_a_running_command(bench, tmp_path):
+    (tmp_path / "scratch").write_bytes(bytes(5000))
+    code = "held = b'x' * 50_000_000; print(flush=True); input()"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    peaks = bench.footprint.Footprint(tmp_path)
+    with subprocess.Popen([sys.executable, "-c", code], **pipes) as command:
+        command.stdout.readline()
+        peaks.sample(psutil.Process())
+        command.communicate(b"\n")
+    assert peaks.memory >= peaks.coordinator > 50_000_000
+    assert peaks.scratch >= 5000
 
 
 # --- whole runs ----------------------------------------------------------------------------------

@@ -78,7 +78,8 @@ def test_corpora_checks_outputs_and_reuses_inputs(tmp_path):
     assert {row["answer"] for row in rows if row["kind"] == "engine"} == {"equal"}
     assert {row["answer"] for row in rows} <= {"equal", "n/a"}
     assert any("igzip" in row["name"] for row in rows) != ("- igzip: " in ran.out)
-    assert saved["goals"][-1]["value"] > 0
+    peak_memory = saved["goals"][-1]["value"]  # None if the job ended before the first sample
+    assert peak_memory is None or peak_memory > 0
 
     next(tmp_path.glob("corpora/*-files-40/*/*.txt")).write_text("changed\n")
     ran, saved = run_corpora(tmp_path, "--only", "million")
