@@ -34,12 +34,21 @@ def kill_descendants() -> None:
             os.wait()
 
 
+def end_run(number: int, _: object) -> None:
+    """Handle a signal. It raises no exception, since that could interrupt the clean-up."""
+    kill_descendants()
+    os._exit(128 + number)
+
+
 def supervise(command: list[str], parent: int) -> int:
     """Run the command in the parent's process group, and return its exit code as a shell would."""
     group = os.getpgrp()
     os.setpgid(0, 0)
     adopt_orphans()
-    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    signal.signal(signal.SIGTERM, end_run)
+    # SIGHUP comes if the parent dies while this process is paused. Under nohup it stays ignored.
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, end_run)
     try:
         parent_death_signal(signal.SIGTERM)
         if os.getppid() != parent:
@@ -50,7 +59,6 @@ def supervise(command: list[str], parent: int) -> int:
             if pid == child.pid:
                 return exit_code(status)
     finally:
-        signal.signal(signal.SIGTERM, signal.SIG_IGN)
         kill_descendants()
 
 

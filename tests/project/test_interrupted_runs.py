@@ -38,6 +38,16 @@ def processes_below(folder):
     return [one for one in found if f"{one.info['cwd']}/".startswith(f"{folder}/")]
 
 
+def kill_group_while_the_supervisor_is_paused(make, number):
+    """Linux then sends SIGHUP to the supervisor, since its process group has become an orphan."""
+    supervisor = next(
+        one for one in psutil.Process(make).children(recursive=True) if os.getpgid(one.pid) != make
+    )
+    supervisor.suspend()
+    eventually(lambda: supervisor.status() == psutil.STATUS_STOPPED)
+    os.killpg(make, number)
+
+
 @needs_linux
 @pytest.mark.parametrize(
     ("kill", "number", "with_spark"),
@@ -45,8 +55,9 @@ def processes_below(folder):
         (os.killpg, signal.SIGINT, ""),
         (os.kill, signal.SIGTERM, ""),
         (os.killpg, signal.SIGKILL, "yes"),
+        (kill_group_while_the_supervisor_is_paused, signal.SIGKILL, ""),
     ],
-    ids=["Ctrl-C", "make is terminated", "the group is killed"],
+    ids=["Ctrl-C", "make is terminated", "the group is killed", "the supervisor is paused"],
 )
 def test_interrupted_run_leaves_no_process(kill, number, with_spark, tmp_path):
     spark_home()
