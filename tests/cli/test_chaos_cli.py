@@ -149,10 +149,10 @@ def test_mutant_store_reports_violation(tmp_path: Path) -> None:
     ran = engine("chaos", "--dir", str(folder), *words, "--unsafe", "no-dedupe", "--i-am-testing")
     assert ran.code == 1, ran
     assert "the store broke its guarantees:" in ran.out
-    if "\nfaults       0:" in ran.out:  # a stall made a client repeat a write, so there is no plan
-        repeat = "--only resets:clients --replicas 3 --unsafe no-dedupe --i-am-testing --seed=2"
-    else:
+    if json.loads((folder / "plan.json").read_text())["accidents"]:
         repeat = f"chaos --unsafe no-dedupe --i-am-testing --plan={folder}/plan.json"
+    else:  # a stall made a client repeat a write before the first fault
+        repeat = "--only resets:clients --replicas 3 --unsafe no-dedupe --i-am-testing --seed=2"
     assert ran.out.endswith(f" {repeat}\n")
 
 
