@@ -57,7 +57,7 @@ UNSAFE = {
 """The mutants, each with the fault that reveals it and the class of the expected violation. Which
 check notices it first depends on timing."""
 EMPTY_REPLICA = "of term 0, applied 0 of 0"
-"""How a violation describes a replica that has lost its whole log."""
+"""Text that appears in the message of a violation if a replica has lost its whole log."""
 PATIENCE = 6
 """Factor of all timeouts of a sharded store, whose clients wait for moves."""
 REPLICAS = ci_or_full(3, 5)
