@@ -147,10 +147,11 @@ class JobUnderFaults:
         self._words = ["mr", "run", scenario.app, *map(str, corpus.inputs.paths)]
         self._words += [f"--workers={scenario.workers}", "--json", "--out"]
         out = work / "reference"
-        reference = self._run(out)
-        self.seconds: float = reference["seconds"]
-        self._splits: int = reference["notes"]["splits"]
+        self._splits: int = self._run(out)["notes"]["splits"]
         self._expected = output_files(out)
+        shutil.rmtree(out)
+        # The first run may have waited for the disk. Half of its time could be too late for a kill.
+        self.seconds: float = self._run(out)["seconds"]
         shutil.rmtree(out)
 
     def _run(self, out: Path, *flags: str) -> Any:
