@@ -2,15 +2,16 @@
 
 Runs with and without faults alternate, and all are observed in the same way. The faults are:
 
-* One or two killed: the workers with the most CPU time get SIGKILL after half the time of a run
-  without faults. A kill counts as *noticed* when the dead process has been reaped.
+* One or two killed: the workers with the most CPU time get SIGKILL after half the time of the
+  latest run without faults. A kill counts as *noticed* when the dead process has been reaped.
 * One stopped: from its start, one worker is stopped for 90 of every 100 ms. This is run with and
   without backup copies of its tasks.
 * Coordinator killed: it gets SIGKILL when its journal has a third of the splits, and the job
   continues with `--resume`. Tasks *done again* are the attempts of the second coordinator beyond
   those needed for the tasks that the journal lacked.
 
-The outputs of every run are compared with those of a run without faults.
+The outputs of every run are compared with those of a run without faults. If a run has ended before
+its fault, the report does not compare that fault's time with its target.
 """
 
 from __future__ import annotations
@@ -91,21 +92,25 @@ SCENARIOS = (
 class FaultInjector:
     """Observer of runs that injects one kind of fault, and records the runs in which it did."""
 
-    def __init__(self, fault: Fault, workers: int, kill_after: float) -> None:
-        self.fault, self.worker_count, self.kill_after = fault, workers, kill_after
+    def __init__(self, fault: Fault, workers: int) -> None:
+        self.fault, self.worker_count = fault, workers
         self.runs = 0
+        self.seconds = 0.0
+        """Duration of the latest run."""
         self.struck_runs: set[int] = set()
         self.noticed_ms: list[float] = []
         self._workers: list[psutil.Process] = []
-        self._kill_at = 0.0
+        self._begin = self._kill_at = 0.0
 
-    def begin(self) -> None:
-        """Reset the state for a new run."""
+    def begin(self, kill_after: float) -> None:
+        """Reset the state for a new run, in which kills are due after `kill_after` seconds."""
         self.runs += 1
-        self._workers, self._kill_at = [], time.monotonic() + self.kill_after
+        self._begin = time.monotonic()
+        self._workers, self._kill_at = [], self._begin + kill_after
 
     def poll(self, launcher: psutil.Process) -> float:
         """Inject the fault if it is due, and return the seconds until the next call."""
+        self.seconds = time.monotonic() - self._begin
         with suppress(psutil.NoSuchProcess):
             if len(self._workers) < self.worker_count:
                 self._workers = list(filter(is_worker, launcher.children(recursive=True)))
@@ -150,9 +155,6 @@ class JobUnderFaults:
         self._splits: int = self._run(out)["notes"]["splits"]
         self._expected = output_files(out)
         shutil.rmtree(out)
-        # The first run may have waited for the disk. Half of its time could be too late for a kill.
-        self.seconds: float = self._run(out)["seconds"]
-        shutil.rmtree(out)
 
     def _run(self, out: Path, *flags: str) -> Any:
         command = [*engine_command(), *self._words, str(out), *flags]
@@ -165,8 +167,8 @@ class JobUnderFaults:
     def measure_faults(self, rounds: Rounds) -> dict[str, Any]:
         """Return the median time of each kind of run, and its ratio to that of clean runs."""
         faults, workers = (Fault("clean"), *self.scenario.faults), self.scenario.workers
-        injectors = [FaultInjector(fault, workers, self.seconds / 2) for fault in faults]
-        competitors = [self._make_competitor(injector) for injector in injectors]
+        injectors = [FaultInjector(fault, workers) for fault in faults]
+        competitors = [self._make_competitor(injector, injectors[0]) for injector in injectors]
         paths, size = self.corpus.inputs.paths, self.corpus.bytes
         results = run_rounds(competitors, paths, size, self.work, rounds)
         return {
@@ -183,12 +185,12 @@ class JobUnderFaults:
             for result, injector in zip(results, injectors, strict=True)
         }
 
-    def _make_competitor(self, injector: FaultInjector) -> Competitor:
+    def _make_competitor(self, injector: FaultInjector, clean: FaultInjector) -> Competitor:
         fault, workers = injector.fault, injector.worker_count
         program = engine_command() if fault.copies else [sys.executable, "-c", WITHOUT_COPIES]
 
         def command(folder: Path) -> list[str]:
-            injector.begin()
+            injector.begin(kill_after=clean.seconds / 2)
             return [*program, *self._words, str(folder / "answer")]
 
         return Competitor(
@@ -286,7 +288,8 @@ def show(report: dict[str, Any], machine: dict[str, Any]) -> None:
         print("| run | seconds | CPU seconds | × clean | noticed, ms | runs with the fault |")
         print("|---|--:|--:|--:|--:|--:|")
         for fault, row in job["runs"].items():
-            ratio, delays = with_target(row["ratio"], row["ratio_max"]), row["noticed_ms"]
+            target = row["ratio_max"] if row["struck"] == row["runs"] else None
+            ratio, delays = with_target(row["ratio"], target), row["noticed_ms"]
             noticed = with_target(median(delays), NOTICED_MS_MAX) if delays else ""
             figures = f"{row['seconds']:.2f} | {row['cpu']:.2f} | {ratio} | {noticed}"
             print(f"| {fault} | {figures} | {row['struck']} of {row['runs']} |")

@@ -164,12 +164,26 @@ def test_busiest_workers_are_killed_once_in_each_run(bench):
         )
 
     tree = [process("engine mr run", 9), *(process("engine: worker", cpu) for cpu in (2, 1, 3))]
-    injector = bench.faults.FaultInjector(bench.faults.Fault("", kills=2), 3, kill_after=0)
+    injector = bench.faults.FaultInjector(bench.faults.Fault("", kills=2), 3)
     for _ in range(2):
-        injector.begin()
+        injector.begin(kill_after=0)
         for _ in range(4):
             injector.poll(SimpleNamespace(children=lambda recursive: tree))
     assert (killed, injector.struck_runs, len(injector.noticed_ms)) == ([3, 2] * 2, {1, 2}, 2)
+
+
+@pytest.mark.parametrize(("struck", "shown"), [(4, "| 1.10 (≤ 1.25: met) |"), (3, "| 1.10 |")])
+def test_fault_meets_its_target_only_if_it_struck_every_run(
+    bench, monkeypatch, capsys, struck, shown
+):
+    monkeypatch.setattr(bench.faults, "print_machine", lambda machine: None)
+    row = {"seconds": 2, "cpu": 4, "ratio": 1.1, "ratio_max": 1.25, "noticed_ms": []}
+    job = {
+        "runs": {"two killed": {**row, "runs": 4, "struck": struck}},
+        "resumed": {"finished": 1, "tasks": 3, "done_again": 0},
+    }
+    bench.faults.show({"jobs": {"wordcount": job}}, {})
+    assert shown in capsys.readouterr().out
 
 
 def test_stall_in_one_round_shows_in_the_percentiles_of_a_store(bench):
