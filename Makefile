@@ -178,7 +178,7 @@ figures: $(VENV)/.ready  ## draw the picture again from the saved results of `ma
 	$(PY) benchmarks/figures.py
 
 screenshots: $(TOOLS)  ## draw the manual's screenshots from real runs; ONLY='job bench' selects some
-	PYTHONPATH=tests:tests/shared:tests/redis $(PY) -m web.browser.screenshots $(ONLY)
+	PYTHONPATH=tests:tests/shared:tests/redis $(SUPERVISED) $(PY) -m web.browser.screenshots $(ONLY)
 
 soak: $(TOOLS)  ## make soak SLICE=next: fresh seeds, all planted bugs and stalls, one slice at a time
 	@MAKEFLAGS= $(SUPERVISED) $(PY) .ci/suite_runs.py soak $(SLICE)
