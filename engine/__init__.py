@@ -28,7 +28,7 @@ PYTEST_DONT_REWRITE: this marker keeps pytest from warning if engine was importe
 import os
 import sys
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 if None in (sys.stdin, sys.stdout, sys.stderr):  # before any file of the engine is opened
     from engine.closed_streams import replace_closed_streams
