@@ -5,8 +5,7 @@ on real sockets and disks and in a simulator. The packages, lowest layer first; 
 imports run downwards only:
 
 0. `errors`; `record`: named tuples; `static_typing`; `json_text`; `closed_streams`; `waiting`;
-   `kernels`: compiled loops, from `ext/`; `interpreted`: the source of compiled modules;
-   `old_names` and `deprecation`: names of earlier releases
+   `kernels`: compiled loops, from `ext/`; `interpreted`: the source of compiled modules
 1. `sansio`: core and environment; `sansio_server`: their loop; `wire.codec`, `wire.envelope`:
    encoding of messages
 2. `rpc`: client calls with retries; `storage`: write-ahead log, snapshots, files; `wire`: ZeroMQ
@@ -39,19 +38,3 @@ if os.environ.get("ENGINE_INTERPRETED") == "1":
     from engine.interpreted import use_source
 
     use_source()
-
-
-class _OldModuleFinder:
-    """Import hook that resolves the module names of earlier releases. It comes last in
-    `sys.meta_path`, so it sees only names that were not found otherwise."""
-
-    @staticmethod
-    def find_spec(name: str, *_: object) -> object:
-        if not name.startswith("engine."):
-            return None
-        from engine.deprecation import find_old_module
-
-        return find_old_module(name)
-
-
-sys.meta_path.append(_OldModuleFinder)  # type: ignore[arg-type]

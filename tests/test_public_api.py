@@ -2,8 +2,7 @@
 
 An entry may be added, and is never removed or renamed. In `public_api`, `flags.txt` has the flags
 and arguments of each verb, and `outputs.txt` the keys that `--json` prints and the metrics. At a
-release, `PYTHONPATH=tests:tests/shared python tests/test_public_api.py` adds the new ones. The
-Python names have a list for each release: see `public_api/generate.py`.
+release, `PYTHONPATH=tests:tests/shared python tests/test_public_api.py` adds the new ones.
 """
 
 from __future__ import annotations
@@ -12,19 +11,15 @@ import argparse
 import json
 import os
 import re
-import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
-from public_api.generate import Release, read_working_tree
 from raft_group import RaftGroup
-from releases.builds import RELEASES, commit_of
-from support import CommandResult, engine, eventually, run
+from support import engine, eventually
 
-from engine.corpora import npm
 from engine_cmd.command_tree import with_modes
 from engine_cmd.flags import DESCRIBE, Described
 from engine_cmd.main import VERBS, dispatch
@@ -55,98 +50,6 @@ def add_words(name: str, found: Words) -> None:
 def missing_words(name: str, found: Words) -> Words:
     lost = {command: words - found[command] for command, words in read_words(name).items()}
     return {command: words for command, words in lost.items() if words}
-
-
-# --- Python --------------------------------------------------------------------------------------
-
-
-def python(program: str, *arguments: str) -> CommandResult:
-    """Run a program of `public_api` in its own process, since old modules change classes."""
-    return run([sys.executable, str(FOLDER / program), *arguments])
-
-
-@pytest.fixture(scope="module")
-def manual() -> Release:
-    return read_working_tree()
-
-
-def test_python_names_of_all_releases_exist() -> None:
-    ran = python("check.py")
-    assert (ran.code, ran.out) == (0, ""), ran.out + ran.err
-
-
-@pytest.mark.parametrize(
-    "entry",
-    [
-        "engine.no_module:Job",
-        "engine.mapreduce:NoJob",
-        "engine.mapreduce:Job.no_method()",
-        "engine.mapreduce:main(program, argv=)",
-        "engine.mapreduce:main(argv, job=)",
-        "engine.mapreduce:main(job=, argv=)",
-        "engine.kv.client:Store.get(key, *, no_keyword=)",
-        "engine.kv.client:Lease.no_attribute",
-    ],
-)
-def test_missing_name_or_parameter_is_found(entry: str) -> None:
-    assert python("check.py", entry).out.startswith(f"{entry}: ")
-
-
-def test_declared_names_exist_with_their_parameters(manual: Release) -> None:
-    entries = manual.entries()
-    assert {"engine.testing:TemporaryStore.heal()", "engine.kv.client:Store.close()"} <= {*entries}
-    assert python("check.py", *entries) == (0, "", "")
-
-
-@pytest.mark.parametrize("version", RELEASES)
-def test_documented_modules_keep_the_names_that_the_lists_lack(version: str) -> None:
-    """The lists have only what a manual named. A module without `__all__` offered more."""
-    ran = python("module_names.py", commit_of(version))
-    assert (ran.code, ran.out) == (0, ""), ran.out + ran.err
-
-
-def test_old_name_warns_only_a_program_that_names_it() -> None:
-    strict = [sys.executable, "-W", "error::DeprecationWarning", "-c"]
-    assert run([*strict, "from engine.kv.client import *"]) == (0, "", "")
-    assert "Found is called" in run([*strict, "from engine.kv.client import Found"]).err
-
-
-def undeclared_imports(manual: Release, text: str) -> list[str]:
-    """Return what the examples of a page import although it is neither declared nor released."""
-    declared = manual.declared()
-    public = {*declared, *(f"{module}.{name}" for module in declared for name in declared[module])}
-    for path in FOLDER.glob("[0-9]*.txt"):
-        public |= {line.replace(":", ".").partition("(")[0] for line in path.read_text().split()}
-    imported = re.findall(r"\bimport (engine\.[\w.]+)", text)
-    for module, names in re.findall(r"from (engine[\w.]*) import (\([^)]*|\w+(?:, \w+)*)", text):
-        imported += [f"{module}.{name}" for name in re.findall(r"\w+", names)]
-    return [name for name in imported if name not in public]
-
-
-def test_examples_import_only_public_names(manual: Release) -> None:
-    pages = [text for path, text in manual.files.items() if path.endswith(".md")]
-    assert not undeclared_imports(manual, "\n".join(pages))
-    sample = "from engine.kv.client import (\n    Store, core,\n)\nimport engine.waiting\n"
-    assert undeclared_imports(manual, sample) == ["engine.waiting", "engine.kv.client.core"]
-
-
-@pytest.mark.processes
-def test_program_for_the_first_release_runs_with_warnings(tmp_path: Path) -> None:
-    ran = python("first_release_program.py", str(tmp_path))
-    assert ran.code == 0, ran.err
-    assert set(ran.out.splitlines()) >= {
-        "engine.kv.commands.UNEQUAL is called engine.kv.commands.NOT_EQUAL",
-        "engine.faults.replicas is called engine.testing.chaos.replica_group",
-        "Lease.until is called expires_at",
-        "live= of ReplicaGroup.__init__ is called max_seconds=",
-        "hold_chance= of MessageFaults is called hold_probability=",
-    }
-
-
-def test_old_name_of_the_registry_is_the_configured_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(npm, "registry", lambda: ("configured", "a test"))
-    with pytest.deprecated_call():
-        assert npm.PUBLIC_REGISTRY == "configured"
 
 
 # --- command line --------------------------------------------------------------------------------

@@ -15,7 +15,6 @@ from engine.corpora import download, integrity
 from engine.corpora.catalogue import Edition
 from engine.corpora.download import SourceUnavailable
 from engine.corpora.npm_config import registry, run_npm
-from engine.deprecation import warn_renamed
 
 TARBALL_BYTES_MAX = 64 << 20
 METADATA_BYTES_MAX = 8 << 20
@@ -103,12 +102,3 @@ def _verify(data: bytes, package: str, expected: str, source: str) -> None:
     found = integrity.mismatch(data, expected)
     if found:
         raise WrongIntegrity(f"the tarball of {package} has {found}, {source} {expected}")
-
-
-def __getattr__(name: str) -> str:
-    """Keep the deprecated name `PUBLIC_REGISTRY` working: it warns, and gives the URL of the
-    configured registry."""
-    if name != "PUBLIC_REGISTRY":
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    warn_renamed(f"{__name__}.{name}", f"{__name__}.registry()[0]")
-    return registry()[0]

@@ -6,17 +6,14 @@ concurrent tasks cost little more than one. There is no thread: the event loop w
 
 from __future__ import annotations
 
-from asyncio import gather
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Self, Unpack
 
 from engine.arguments import as_integer
-from engine.deprecation import keep_old_names
 from engine.errors import EngineError, NotFoundError, RefusedError
 from engine.kv import commands
 from engine.kv.client import operations, reads
-from engine.kv.client.added_names import method_of, settable_property
 from engine.kv.client.connection_aio import Countdown, LoopConnections
 from engine.kv.client.deletes import RangeDeletion
 from engine.kv.client.members import read_members
@@ -32,7 +29,7 @@ from engine.kv.client.operations import (
 )
 from engine.kv.client.pending_requests import error_of_all
 from engine.kv.client.pipeline import AsyncPipeline, Batches, Pairs, put_requests
-from engine.kv.client.reads import RangeOptions, given_options
+from engine.kv.client.reads import RangeOptions
 from engine.kv.client.store import Cluster, Path, connection_settings
 from engine.kv.client.ttl_support import TtlSupport, level_of
 from engine.kv.client.watches.watch_aio import AsyncWatchStream
@@ -65,7 +62,7 @@ class AsyncStore:
         self._engine_connections = LoopConnections(connection_settings(cluster, token, via))
         self._engine_ttl_support = TtlSupport()
 
-    @settable_property
+    @property
     def is_sharded(self) -> bool:
         """Return whether the store is known to be sharded. The client learns that from its first
         response."""
@@ -136,12 +133,12 @@ class AsyncStore:
         batches = Batches(put_requests(pairs, lease))
         with batches.reporting_progress():
             for batch in batches:
-                batches.decode(await method_of(self, AsyncStore, "run_all")(batch))
+                batches.decode(await self.run_all(batch))
         return batches.written
 
     def pipeline(self) -> AsyncPipeline:
         """Return a pipeline, which sends many requests together: see `Store.pipeline`."""
-        return AsyncPipeline(method_of(self, AsyncStore, "run_all"))
+        return AsyncPipeline(self.run_all)
 
     async def append(self, key: Text, value: Text) -> int:
         """Append to the value of a key, which is created if missing, and return the new
@@ -217,7 +214,7 @@ class AsyncStore:
         revision: int | None = None,
     ) -> AsyncIterator[KeyValue]:
         """Yield the keys from `start` to before `end`, page by page: see `Store.range`."""
-        pages = method_of(self, AsyncStore, "pages")(
+        pages = self.pages(
             start,
             end,
             limit=limit,
@@ -242,10 +239,16 @@ class AsyncStore:
     ) -> AsyncIterator[KeyValue]:
         """Yield all keys with a prefix in order: see `Store.range`."""
         name = operations.as_bytes(prefix)
-        options = given_options(
-            reverse=reverse, keys_only=keys_only, after=after, revision=revision
+        return self.range(
+            name,
+            commands.prefix_end(name),
+            limit=limit,
+            local=local,
+            reverse=reverse,
+            keys_only=keys_only,
+            after=after,
+            revision=revision,
         )
-        return self.range(name, commands.prefix_end(name), limit=limit, local=local, **options)
 
     async def count(
         self,
@@ -343,21 +346,13 @@ class AsyncStore:
         ]
 
 
-_OWN_METHODS = AsyncStore.run, AsyncStore.run_all
-
-
 async def _run_steps(store: AsyncStore, steps: reads.Steps[reads.Result]) -> reads.Result:
     """Drive a generator that yields lists of read requests: send it the results of each list, and
-    return its final value. The requests go through `run_all`, or one by one through `run` if a
-    subclass overrides only `run`."""
-    run, run_all = store.run, method_of(store, AsyncStore, "run_all")
-    functions = [getattr(method, "__func__", None) for method in (run, run_all)]
-    one_by_one = functions[0] is not _OWN_METHODS[0] and functions[1] is _OWN_METHODS[1]
+    return its final value."""
     try:
         requests = next(steps)
         while True:
-            running = gather(*map(run, requests)) if one_by_one else run_all(requests)
-            requests = steps.send(await running)
+            requests = steps.send(await store.run_all(requests))
     except StopIteration as stop:
         result: reads.Result = stop.value
         return result
@@ -404,6 +399,3 @@ class AsyncLease:
         if self._engine_process == process_identity():
             with suppress(NotFoundError):  # it has already expired
                 await self.revoke()
-
-
-keep_old_names(__name__)

@@ -107,7 +107,6 @@ from typing import Any
 import msgpack  # type: ignore[import-untyped]
 
 from engine.arguments import as_integer, as_list, invalid_argument
-from engine.deprecation import keep_old_names, renames
 from engine.errors import UsageError
 from engine.kv.containers import NoValue
 from engine.record import Record
@@ -589,7 +588,3 @@ def prefix_end(prefix: Text) -> bytes:
     """Return the `end` of the range of all keys with a prefix; b"" if no key is greater."""
     stripped = as_bytes(prefix).rstrip(b"\xff")
     return stripped[:-1] + bytes([stripped[-1] + 1]) if stripped else b""
-
-
-keep_old_names(__name__)
-__all__ += renames(__name__)  # `import *` has always had the old names

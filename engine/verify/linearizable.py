@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Any, Protocol
 
-from engine.deprecation import keep_old_names
 from engine.kernels import linearizability
 from engine.kernels.histories import group_by_key, times
 from engine.kernels.linearizability import LINEARIZABLE, NOT_LINEARIZABLE, UNDECIDED
@@ -253,8 +252,3 @@ def _step_by_position(
     model: Model, operations: tuple[Operation, ...]
 ) -> Callable[[int, Any], tuple[bool, Hashable]]:
     return lambda position, state: model.step(state, operations[position])
-
-
-keep_old_names(__name__)
-# `import *` of release 0.1 had these names too.
-__all__ += ["RIGHT", "WRONG", "Judged", "Undecided", "overall", "stuck", "unlinearizable"]  # noqa: F822

@@ -11,8 +11,8 @@ import pytest
 from code_rules import Found, Source, called, imports, parsed_sources, python_files
 
 LAYERS = (
-    ("engine.static_typing", "engine.old_names", "engine.closed_streams", "engine.line_wrapping"),
-    ("engine.deprecation", "engine.interpreted", "engine.kernels", "engine.terminal"),
+    ("engine.static_typing", "engine.closed_streams", "engine.line_wrapping"),
+    ("engine.interpreted", "engine.kernels", "engine.terminal"),
     (
         "engine",
         "engine.closeable",
@@ -285,9 +285,8 @@ def impurities(source: Source) -> Found:
 
 def impure_cores(files: dict[str, Source], cores: Iterable[str]) -> list[str]:
     """Return the lines that do I/O or are not deterministic, in the modules `cores` and all that
-    they import. The compiled kernels are not checked, nor is `deprecation`, which uses `sys` only
-    to find modules."""
-    edges, left_out = graph(files), ("engine.kernels", "engine.deprecation")
+    they import. The compiled kernels are not checked."""
+    edges, left_out = graph(files), ("engine.kernels",)
     found = {core: sorted(reachable(core, edges, left_out)) for core in cores}
     impure = {name: [*impurities(files[name])] for name in set().union(*found.values())}
     return [

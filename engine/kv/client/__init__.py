@@ -1,7 +1,6 @@
 """Blocking client of the store (`Store`), and the protocol logic that it shares with `AsyncStore`.
 
-* `store.py` has the public classes. `added_names.py` keeps their newer methods from clashing with
-  names in users' subclasses.
+* `store.py` has the public classes.
 * `process_connections.py` lets threads share a `Store`, using the sockets in `connection.py` and
   the background thread in `connection_thread.py`. `connection_aio.py` does the same for
   `engine.kv.aio`.
@@ -26,8 +25,6 @@ from __future__ import annotations
 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
-
-from engine.deprecation import keep_old_names
 
 if TYPE_CHECKING:
     from engine.kv.client.kinds import WrongKind
@@ -59,8 +56,3 @@ def __getattr__(name: str) -> Any:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return globals().setdefault(name, getattr(import_module("engine.kv.client.store"), name))
-
-
-keep_old_names(__name__)
-# `import *` of release 0.1 had these names too.
-__all__ += ["Found", "Maybe"]

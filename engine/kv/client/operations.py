@@ -13,11 +13,10 @@ from functools import partial
 from typing import Any
 
 from engine.arguments import as_integer, as_list, as_seconds, invalid_argument
-from engine.deprecation import keep_old_names
 from engine.errors import OutcomeUnknown, RefusedError, UsageError
 from engine.kernels.records import construct_natively
 from engine.kv import commands
-from engine.kv.client.kinds import NoValue, WrongKind, key_text, kind_of, with_kind
+from engine.kv.client.kinds import WrongKind, key_text, kind_of, with_kind
 from engine.kv.client.response_errors import NO_LEASE_FOR_KEY, older_release_error, unwrap
 from engine.kv.client.response_errors import CompareFailed as CompareFailed
 from engine.kv.commands import Answer
@@ -565,13 +564,3 @@ def leases_after(after: int) -> PreparedRequest:
         return found, rows[-1][0] if more else None
 
     return _read(commands.leases_after(after), decode)
-
-
-keep_old_names(__name__)
-# `import *` of release 0.3 had these names too.
-__all__ += [
-    "LEASE_SECONDS_MAX", "CompareFailed", "Decode", "Info", "KeyValue", "LeaseInfo", "NoValue",
-    "Page", "Text", "Txn", "VersionUnknown", "WrongKind", "as_bytes", "as_optional_bytes",
-    "get_or_kind", "grant_for_put", "in_shard_of", "leases_after", "old_lock_keys", "or_none",
-    "put_with_own_lease", "watch_start", "watched_range",
-]  # fmt: skip

@@ -43,15 +43,6 @@ class RangeOptions(TypedDict, total=False):
     revision: int | None
 
 
-def given_options(**options: Any) -> dict[str, Any]:
-    """Drop the keyword arguments of a range that are None or False, their defaults. A user's
-    subclass may override `range` without the options of later releases, so those are passed only
-    when needed."""
-    return {
-        name: value for name, value in options.items() if value is not None and value is not False
-    }
-
-
 def as_range_end(end: Text | None) -> bytes | None:
     """Convert the `end` argument of a client's method to bytes, or keep None.
 

@@ -4,18 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from os import PathLike
 from time import monotonic
 from typing import Any, Self, Unpack
 
 from engine.arguments import as_integer, as_path
 from engine.closeable import Closeable
-from engine.deprecation import keep_old_names
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.client import operations, reads
-from engine.kv.client.added_names import method_of, settable_property
 from engine.kv.client.connection import ConnectionSettings
 from engine.kv.client.deletes import RangeDeletion
 from engine.kv.client.group_directory import KnownStore
@@ -34,7 +31,7 @@ from engine.kv.client.operations import (
 )
 from engine.kv.client.pipeline import Batches, Pairs, Pipeline, put_requests
 from engine.kv.client.process_connections import StoreConnections
-from engine.kv.client.reads import RangeOptions, given_options
+from engine.kv.client.reads import RangeOptions
 from engine.kv.client.ttl_support import TtlSupport, level_of
 from engine.kv.client.watches.watch import Event
 from engine.kv.client.watches.watch_stream import WatchStream
@@ -102,7 +99,7 @@ class Store(Closeable):
         self._engine_connections = StoreConnections(connection_settings(cluster, token, via))
         self._engine_ttl_support = TtlSupport()
 
-    @settable_property
+    @property
     def is_sharded(self) -> bool:
         """Return whether the store is known to be sharded. The client learns that from its first
         response."""
@@ -141,9 +138,8 @@ class Store(Closeable):
     ) -> list[KeyValue | None]:
         """Return the result of `get` for each key, with all keys read at the same moment. In a
         sharded store, that holds for the keys of each shard, but not across shards."""
-        steps = reads.get_many(keys, revision, partial(Store.shard_count, self), local=local)
-        found: list[KeyValue | None] = method_of(self, Store, "run_steps")(steps)
-        return found
+        steps = reads.get_many(keys, revision, self.shard_count, local=local)
+        return self.run_steps(steps)
 
     def members(self, key: Text, *, local: bool = False, consistent: bool = True) -> Any:
         """Return the members of a hash, list, set, sorted set or stream that a Redis client wrote,
@@ -161,7 +157,7 @@ class Store(Closeable):
         from engine.kv.client.members import read_members
 
         steps = read_members(key, local=local, consistent=consistent)
-        return method_of(self, Store, "run_steps")(steps)
+        return self.run_steps(steps)
 
     def put(self, key: Text, value: Text, *, lease: int = 0, ttl: float | None = None) -> int:
         """Write a key and return the new revision. With the `id` of a `lease`, the key is deleted
@@ -203,7 +199,7 @@ class Store(Closeable):
         batches = Batches(put_requests(pairs, lease))
         with batches.reporting_progress():
             for batch in batches:
-                batches.decode(method_of(self, Store, "run_all")(batch))
+                batches.decode(self.run_all(batch))
         return batches.written
 
     def pipeline(self) -> Pipeline:
@@ -212,7 +208,7 @@ class Store(Closeable):
         Requests about the same key are carried out in their order, others in any order. It is no
         transaction: see `txn`.
         """
-        return Pipeline(method_of(self, Store, "run_all"))
+        return Pipeline(self.run_all)
 
     def append(self, key: Text, value: Text) -> int:
         """Append to the value of a key, which is created if missing, and return the new
@@ -320,7 +316,7 @@ class Store(Closeable):
         meanwhile is seen either before or after its change, unless a `revision` is given (see
         `get`).
         """
-        pages = method_of(self, Store, "pages")(
+        pages = self.pages(
             start,
             end,
             limit=limit,
@@ -345,10 +341,16 @@ class Store(Closeable):
     ) -> Iterator[KeyValue]:
         """Yield all keys with a prefix in order: see `range`."""
         name = operations.as_bytes(prefix)
-        options = given_options(
-            reverse=reverse, keys_only=keys_only, after=after, revision=revision
+        return self.range(
+            name,
+            commands.prefix_end(name),
+            limit=limit,
+            local=local,
+            reverse=reverse,
+            keys_only=keys_only,
+            after=after,
+            revision=revision,
         )
-        return self.range(name, commands.prefix_end(name), limit=limit, local=local, **options)
 
     def count(
         self,
@@ -464,12 +466,12 @@ class Store(Closeable):
         try:
             requests = next(steps)
             while True:
-                requests = steps.send(method_of(self, Store, "run_all")(requests))
+                requests = steps.send(self.run_all(requests))
         except StopIteration as stop:
             result: reads.Result = stop.value
             return result
 
-    @settable_property
+    @property
     def configuration(self) -> ShardConfiguration | None:
         """Return the newest known shard configuration; a forked child begins with its parent's."""
         return self._engine_connections.configuration
@@ -569,6 +571,3 @@ def resolve_store(cluster: Cluster, token: Path | None) -> tuple[list[str], str 
 
     file = read_cluster_file(cluster)
     return file.client_endpoints, client_keys(file, token)
-
-
-keep_old_names(__name__)

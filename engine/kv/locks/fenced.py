@@ -13,7 +13,6 @@ from contextlib import contextmanager
 from typing import Any
 
 from engine.arguments import as_seconds
-from engine.deprecation import keep_old_names
 from engine.errors import EngineError
 from engine.kv.client.store import KeyValue, Store
 from engine.kv.locks.fenced_protocol import (
@@ -213,8 +212,3 @@ class Election(FencedLock):
         """Return the leader's value; None without a leader."""
         entry = self.holder()
         return None if entry is None else entry.value
-
-
-keep_old_names(__name__)
-# `import *` of release 0.1 had these names too.
-__all__ += ["ALIVE_SHARE"]  # noqa: F822

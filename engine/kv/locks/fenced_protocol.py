@@ -139,8 +139,6 @@ class LockProtocol(Generic[S]):
 
     __unreleased: Claim | None = None
 
-    __token_process = 0
-
     def __init__(
         self,
         store: S,
@@ -167,22 +165,8 @@ class LockProtocol(Generic[S]):
     @property
     def token(self) -> int:
         """The fencing token; 0 while the lock is not held, and in a forked child."""
-        token: int = vars(self)["token"] if self.__token_process == process_identity() else 0
-        return token
-
-    @token.deleter
-    def token(self) -> None:
         claim = self._own_claim()
-        self.__set_token(0 if claim is None else claim.token)
-
-    @token.setter
-    def token(self, token: int) -> None:
-        self.__set_token(token)
-
-    def __set_token(self, token: int) -> None:
-        # Store it as "token", so that it also works if a subclass has replaced the property by a
-        # plain attribute.
-        vars(self)["token"], self.__token_process = token, process_identity()
+        return 0 if claim is None else claim.token
 
     def check_held(self) -> None:
         """Raise LockLost if the lock is lost, or may be: a renewal has failed, or the lease has run
@@ -233,7 +217,6 @@ class LockProtocol(Generic[S]):
         None."""
         if only is not None and self._own_claim() is not only:
             return None
-        self.__set_token(0)
         return self._claims.pop(process_identity(), None)
 
     # --- acquiring --------------------------------------------------------------------------------
@@ -266,7 +249,6 @@ class LockProtocol(Generic[S]):
         if self._own_claim() is not claim:
             raise LockLost(f"The lock {self.name} was released during the wait for it.")
         claim.token = token
-        self.__set_token(token)
         return token
 
     def _join_queue(self, claim: Claim) -> Steps[None]:

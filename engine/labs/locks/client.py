@@ -5,7 +5,6 @@ from __future__ import annotations
 import secrets
 from collections.abc import Mapping, Sequence
 
-from engine.deprecation import keep_old_names
 from engine.errors import OutcomeUnknown, UsageError
 from engine.labs.locks import messages
 from engine.labs.locks.messages import Answer, Operation
@@ -166,6 +165,3 @@ class Locks(Client):
         """Free the lock, even one that another client took. Returns False if it was free."""
         with self._runner.turn():
             return self._runner.run(self._state.release(name, self._runner.timeout_ns))
-
-
-keep_old_names(__name__)

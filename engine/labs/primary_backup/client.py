@@ -6,7 +6,6 @@ import secrets
 from collections.abc import Mapping
 
 from engine.arguments import as_text
-from engine.deprecation import keep_old_names
 from engine.errors import OutcomeUnknown, UsageError
 from engine.labs.primary_backup import messages
 from engine.labs.primary_backup.messages import Answer, Operation
@@ -135,6 +134,3 @@ class Store(Client):
     def _run(self, verb: str, key: str, value: str = "") -> str | None:
         with self._runner.turn():  # requests must be sent in the order of their IDs
             return self._runner.run(self._state.call(verb, key, value, self._runner.timeout_ns))
-
-
-keep_old_names(__name__)

@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from time import monotonic_ns
 
 from engine.arguments import as_integer, as_text
-from engine.deprecation import keep_old_names
 from engine.labs.views.messages import GetView, Ping, View
 from engine.rpc import RetryingCall
 from engine.runtime.blocking_client import CallRunner, Client
@@ -76,6 +75,3 @@ class Views(Client):
         call = ViewCall(self._address, question, self._runner.timeout_ns, self._connected)
         view = self._runner.run(call)
         return view
-
-
-keep_old_names(__name__)

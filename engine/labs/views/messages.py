@@ -1,7 +1,6 @@
 """Messages between servers, clients and the view service."""
 
 # No postponed annotations here: the codec reads the types, and would have to compile text.
-from engine.deprecation import keep_old_names
 from engine.record import Record
 from engine.sansio import SECOND, Nanos
 from engine.wire.codec import register_message
@@ -47,6 +46,3 @@ class GetView(Record):
     server."""
 
     request_id: int
-
-
-keep_old_names(__name__)

@@ -18,5 +18,4 @@ order:
 * `power_loss`: discards what a killed process had not synced, and injects disk errors.
 * `mutants`: disable one safety mechanism of a store, to test whether the checks notice.
 * `process_group`: states of processes, and signals that stay within a process group.
-* `old_interfaces`: parts of release 0.1 that have no equivalent today.
 """

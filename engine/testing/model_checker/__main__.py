@@ -63,14 +63,14 @@ def check_bounds(name: str, mutant: str, states: int) -> SearchResult:
     With a mutant, the core's own `check` is off, since a real mistake might be in it too. The
     assertions inside the core's operations remain.
     """
-    from engine.testing.simulations.raft.mutants import MUTANTS, OLD_NAMES
+    from engine.testing.simulations.raft.mutants import MUTANTS
     from engine.testing.simulator.mutation import apply_patches
 
     bounds = BOUNDS[name]
     if not mutant:
         return ModelChecker(bounds).search(states)
     bounds = bounds._replace(options=bounds.options._replace(check=False))
-    with apply_patches(MUTANTS[OLD_NAMES.get(mutant, mutant)]):
+    with apply_patches(MUTANTS[mutant]):
         return ModelChecker(bounds).search(states)
 
 
@@ -78,7 +78,7 @@ def main(arguments: list[str] | None = None) -> int:
     import argparse
     import time
 
-    from engine.testing.simulations.raft.mutants import MUTANTS, OLD_NAMES
+    from engine.testing.simulations.raft.mutants import MUTANTS
 
     parser = argparse.ArgumentParser(
         prog="python -m engine.testing.model_checker",
@@ -91,7 +91,7 @@ def main(arguments: list[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if options.states < 1:
         parser.error("--states must be 1 or more")
-    if options.with_bug not in ("", *MUTANTS, *OLD_NAMES):
+    if options.with_bug not in ("", *MUTANTS):
         parser.error(f"--with-bug {options.with_bug} is unknown: see `engine sim raft --help`")
     started = time.perf_counter()
     result = check_bounds(options.bounds, options.with_bug, options.states)

@@ -225,21 +225,12 @@ def forward_acknowledged_but_not_applied(
     self._sends.append(Send(link, ForwardAck(last)))
 
 
-OLD_NAMES = {
-    "repeated_is_done_again": "duplicate_request_executed",
-    "answered_before_forwarded": "response_before_acknowledgement",
-    "new_number_for_the_backup": "retry_with_new_sequence_number",
-    "wakes_and_goes_alone": "paused_primary_serves_alone",
-    "nothing_is_forwarded": "forward_acknowledged_but_not_applied",
-}
-"""Earlier names of mutants, which `--with-bug` still accepts."""
-
 UNSUPPORTED_FAULTS = {
     "partition": "primary and backup cannot reach each other, and both serve",
     "both_die": "no server is left to respond",
 }
 
-SIMULATION = SimulationRunner("locks", LockCluster, MUTANTS, UNSUPPORTED_FAULTS, OLD_NAMES)
+SIMULATION = SimulationRunner("locks", LockCluster, MUTANTS, UNSUPPORTED_FAULTS)
 
 if __name__ == "__main__":
     raise SystemExit(SIMULATION.main())

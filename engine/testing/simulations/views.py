@@ -374,17 +374,9 @@ def silent_server_kept(
     original(self, config._replace(dead_after=1 << 62), rng)
 
 
-OLD_NAMES = {
-    "uninitialised_promoted": "incomplete_backup_promoted",
-    "restart_unnoticed": "restart_ignored",
-    "idle_promoted": "idle_server_promoted",
-    "silence_unnoticed": "silent_server_kept",
-}
-"""Earlier names of mutants, which `--with-bug` still accepts."""
-
 UNSUPPORTED_FAULTS = {"amnesia": "the service restarts without its state"}
 
-SIMULATION = SimulationRunner("views", ViewCluster, MUTANTS, UNSUPPORTED_FAULTS, OLD_NAMES)
+SIMULATION = SimulationRunner("views", ViewCluster, MUTANTS, UNSUPPORTED_FAULTS)
 
 if __name__ == "__main__":
     raise SystemExit(SIMULATION.main())

@@ -93,11 +93,8 @@ class SimulationRunner:
         make: SimulationFactory,
         mutants: Mapping[str, tuple[Patch, ...]],
         unsupported_faults: Mapping[str, str] | None = None,
-        old_names: Mapping[str, str] | None = None,
     ) -> None:
         self.name, self.mutants = name, mutants
-        self.old_names = dict(old_names or {})
-        """Maps the earlier name of each renamed mutant to its present name."""
         self.unsupported_faults = dict(unsupported_faults or {})
         """Faults that the service is not designed to survive, each with its visible effect."""
         self._make = make
@@ -184,7 +181,6 @@ class SimulationRunner:
         add(
             "--with-bug",
             choices=sorted(self.mutants),
-            type=lambda name: self.old_names.get(name, name),
             metavar="BUG",
             help="patch a known bug into the code: %(choices)s",
         )

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncGenerator
-from contextlib import aclosing, closing
 from pathlib import Path
-from random import Random
 from typing import Any
 
 import pytest
@@ -15,13 +11,8 @@ from kv.client_suite.deployments import Deployment, only
 from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed, UsageError
-from engine.kv.aio import AsyncWatchStream
-from engine.kv.client import Event, Store, WatchStream
-from engine.kv.client.routing_core import RoutingCore
-from engine.kv.client.store import resolve_store
+from engine.kv.client import Store
 from engine.kv.client.watches import server_watches
-from engine.kv.client.watches.store_watch import StoreWatch
-from engine.runtime.blocking_client import CallRunner
 
 
 @pytest.mark.parametrize("is_prefix", [False, True])
@@ -108,36 +99,3 @@ def test_command_reports_an_outage_on_stderr(
         revision = blocking_store.put(tag, "v")
         assert (command.wait(), command.stdout()) == (0, f"{revision}\tPUT\t{tag}\tv\n")
         assert command.stderr().endswith("reachable again; the watch continues\n")
-
-
-@only("plain_folder")
-def test_blocking_watch_is_built_from_the_arguments_of_0_2(
-    deployment: Deployment, blocking_store: Store, tag: str
-) -> None:
-    class Values(WatchStream):
-        def __next__(self) -> Any:
-            return super().__next__().value
-
-    revision = blocking_store.put(tag, "v")
-    addresses, token = resolve_store(deployment.cluster, None)[:2]
-    core = RoutingCore(addresses, Random(1))
-    with closing(CallRunner(token=token)) as caller:
-        states = [StoreWatch(core, tag.encode(), None, revision - 1) for _ in range(2)]
-        with WatchStream(core=core, caller=caller, state=states[0]) as watch:
-            assert (watch.wait(WATCHDOG).value, watch.after >= revision) == (b"v", True)
-        with Values(core, caller, states[1]) as values:
-            assert (next(values), isinstance(values, Values)) == (b"v", True)
-
-
-def test_asynchronous_watch_is_built_from_the_arguments_of_0_2() -> None:
-    event = Event(5, b"k", False, b"v", 5, 1)
-
-    async def events() -> AsyncGenerator[Event, None]:
-        yield event
-
-    async def read() -> list[Event]:
-        async with aclosing(AsyncWatchStream(events(), 4, [])) as watch:
-            assert (watch.after, isinstance(watch, AsyncWatchStream)) == (4, True)
-            return [one async for one in watch]
-
-    assert asyncio.run(read()) == [event]

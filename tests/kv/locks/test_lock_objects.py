@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 import pickle
-import sys
 from pathlib import Path
 from unittest import mock
 
@@ -12,7 +11,6 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from kv.locks.test_lease_times import VirtualStore
-from support import run
 
 from engine.errors import UsageError
 from engine.kv.client import operations
@@ -79,41 +77,6 @@ def test_wrong_argument_is_refused_at_the_call(wrong: dict[str, object]) -> None
 def test_name_may_be_a_path_or_a_number(name: object) -> None:
     token = FencedLock(store := VirtualStore(), name, ttl=LONG).acquire()
     assert FencedLock(store, str(name)).holder().created == token
-
-
-def test_token_can_be_patched() -> None:
-    lock = FencedLock(VirtualStore(), "a", ttl=LONG)
-    with mock.patch.object(FencedLock, "token", 4):
-        assert lock.token == 4
-    for _ in range(2):
-        before = lock.token
-        with mock.patch.object(lock, "token", 5):
-            assert lock.token == 5
-        assert lock.token == before
-        lock.release()
-        lock.acquire()
-
-
-def test_subclass_can_set_the_token() -> None:
-    class Assigning(FencedLock):
-        def __init__(self, *arguments):
-            super().__init__(*arguments)
-            self.token = None
-
-    class Declaring(FencedLock):
-        token = None
-
-    for lock in (Assigning(VirtualStore(), "a"), Declaring(VirtualStore(), "a")):
-        assert lock.token is None
-        assert lock.acquire() == lock.token > 0
-        lock.release()
-        assert lock.token == 0
-
-
-def test_import_of_0_2_gives_one_warning_with_the_new_place() -> None:
-    ran = run([sys.executable, "-c", "from engine.locks.fenced import FencedLock"])
-    (warning,) = [line for line in ran.err.splitlines() if "Warning" in line]
-    assert warning.endswith("engine.locks.fenced is called engine.kv.locks.fenced")
 
 
 @pytest.mark.parametrize(

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import json
-import sys
 from typing import Any
 
 import pytest
-from support import run
 
 from engine.testing.simulations.locks import SIMULATION as LOCKS
 from engine.testing.simulations.mapreduce.simulation import SIMULATION as MAPREDUCE
@@ -116,28 +114,3 @@ def test_contradictory_options_are_rejected(
         LOCKS.main(arguments)
     assert exit_.value.code == 2
     assert expected in capsys.readouterr().err
-
-
-def test_earlier_mutant_names_are_accepted(simulation: SimulationRunner, capsys: Capture) -> None:
-    assert set(simulation.old_names.values()) <= set(simulation.mutants)
-    assert not set(simulation.old_names) & set(simulation.mutants)
-    old, new = next(iter(simulation.old_names.items()))
-    code = simulation.main(["--seed", "3", "--with-bug", old])
-    output = capsys.readouterr().out
-    assert simulation.main(["--seed", "3", "--with-bug", new]) == code
-    assert capsys.readouterr().out == output
-
-
-@pytest.mark.parametrize(
-    ("module", "arguments", "expected"),
-    [
-        ("engine.locks.trial", ("--seeds", "2"), "2 seeds, 0 with a problem"),
-        ("engine.raft.trial_explorer", ("--states", "100"), "states/s"),
-    ],
-)
-def test_earlier_module_names_still_run(
-    module: str, arguments: tuple[str, ...], expected: str
-) -> None:
-    result = run([sys.executable, "-m", module, *arguments])
-    assert result.code == 0, result.err
-    assert expected in result.out

@@ -11,7 +11,6 @@ from typing import Any, Self
 from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.kv.client import operations
 from engine.kv.client.connection_aio import LoopConnection, LoopConnections, wake
-from engine.kv.client.watches.old_streams import OldAsyncWatchStream, keep_old_constructor
 from engine.kv.client.watches.store_watch import StoreWatch, checked_outage_timeout, outage_error
 from engine.kv.client.watches.watch import Event
 from engine.runtime.blocking_client import with_connection_error
@@ -33,7 +32,6 @@ class _Callback:
         self._function()
 
 
-@keep_old_constructor(OldAsyncWatchStream)
 class AsyncWatchStream(AsyncGenerator[Event, None]):
     """Asynchronous iterator over the events of a watch, see `AsyncStore.watch`. If several tasks
     wait, each event goes to one of them. Cancelling a task loses no event.

@@ -12,14 +12,12 @@ from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.kv.client.connection import Task
 from engine.kv.client.process_connections import ProcessConnections
-from engine.kv.client.watches.old_streams import OldWatchStream, keep_old_constructor
 from engine.kv.client.watches.store_watch import StoreWatch, checked_outage_timeout, outage_error
 from engine.kv.client.watches.watch import Event
 from engine.runtime.blocking_client import with_connection_error
 from engine.sansio import NEVER, Nanos, to_nanos
 
 
-@keep_old_constructor(OldWatchStream)
 class WatchStream(Iterator[Event], Closeable):
     """Iterator over the events of a watch, see `Store.watch`. Any thread of the process that made
     it may use it; each event goes to one of the threads that wait.

@@ -45,8 +45,6 @@ POLL_SECONDS = 0.02
 """Longest single wait for an event from the proxy. It is short because another thread may have read
 the event meanwhile."""
 NAME_BYTES_MAX = 80
-PACKET_MAX = 1 << 18
-"""Unused. It exists because release 0.1 made the name public."""
 EVENTS_PER_RESPONSE = 200
 
 

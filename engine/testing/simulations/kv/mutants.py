@@ -312,36 +312,3 @@ def snapshot_without_event_history(original: Any, self: KvStateMachine, chunks: 
     """Omit the event history from snapshots, including the compacted revision."""
     original(self, chunks)
     self.history.restore(())
-
-
-OLD_NAMES = {
-    "old_sessions_stay": "old_sessions_kept_after_snapshot",
-    "repeated_is_done_again": "duplicate_request_executed",
-    "late_is_done": "delayed_request_executed",
-    "failed_compare_is_forgotten": "failed_compare_not_recorded",
-    "new_sequence_when_asked_again": "retry_with_new_sequence_number",
-    "session_of_a_connection": "session_ends_with_connection",
-    "anybody_reads": "read_on_any_replica",
-    "leader_reads_at_once": "leader_reads_without_read_index",
-    "read_confirmed_by_the_past": "read_confirmed_by_old_round",
-    "answered_when_placed": "response_before_commit",
-    "deposed_says_not_done": "deposed_leader_reports_failure",
-    "too_late_is_not_done": "timeout_reported_as_failure",
-    "watch_skips": "watch_skips_events",
-    "watch_begins_now": "watch_starts_at_current_revision",
-    "watch_repeats_elsewhere": "watch_repeats_events",
-    "watch_hides_what_is_compacted": "watch_hides_compaction",
-    "expires_by_its_own_clock": "lease_expires_by_local_clock",
-    "time_of_a_new_leader_is_fast": "new_leader_advances_time",
-    "lease_ends_early": "lease_expires_early",
-    "lease_is_not_kept_alive": "keep_alive_ignored",
-    "lease_hangs_loose_when_loaded": "snapshot_without_lease_deadlines",
-    "lease_ends_with_the_next_entry": "lease_expires_only_with_next_entry",
-    "limit_of_its_own": "replica_with_different_limit",
-    "aside_forgotten_on_delete": "snapshot_without_deleted_keys",
-    "snapshot_with_what_came_later": "snapshot_with_later_keys",
-    "time_is_not_loaded": "snapshot_without_time",
-    "snapshot_of_a_state_that_has_gone": "overtaken_snapshot_continued",
-    "history_is_not_loaded": "snapshot_without_event_history",
-}
-"""Earlier names of mutants, which `--with-bug` still accepts."""

@@ -26,7 +26,7 @@ from engine.sansio import SECOND, Nanos
 from engine.testing.simulations.kv.expiry_checker import has_expiring_keys
 from engine.testing.simulations.kv.expiry_workload import ExpiryClient
 from engine.testing.simulations.kv.invariants import StoreInvariantChecker, check_linearizability
-from engine.testing.simulations.kv.mutants import MUTANTS, OLD_NAMES
+from engine.testing.simulations.kv.mutants import MUTANTS
 from engine.testing.simulations.kv.simulated_replica import (
     CheckedCluster,
     KvNode,
@@ -299,7 +299,7 @@ class KvCluster(CheckedCluster, StoreNetwork):
         return True
 
 
-SIMULATION = SimulationRunner("kv", KvCluster, MUTANTS | REDIS_MUTANTS, old_names=OLD_NAMES)
+SIMULATION = SimulationRunner("kv", KvCluster, MUTANTS | REDIS_MUTANTS)
 
 if __name__ == "__main__":
     raise SystemExit(SIMULATION.main())

@@ -324,11 +324,3 @@ def dropped_notes_reported(_: object, self: JobState) -> Any:
     """Report all notes about the input that the journal has, even those that belong to dropped
     files of map output."""
     return tuple(note for notes in self._notes.values() for note in notes)
-
-
-OLD_NAMES = {
-    "loser_deletes_winner": "refused_report_deletes_file",
-    "bad_keys_given_again": "bad_keys_retried",
-    "good_record_blamed": "good_record_skipped",
-}
-"""Earlier names of mutants, which `--with-bug` still accepts."""

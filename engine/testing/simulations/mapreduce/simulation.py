@@ -28,7 +28,7 @@ from engine.sansio import (
 from engine.testing.simulations.mapreduce.invariants import InvariantChecker
 from engine.testing.simulations.mapreduce.job_files import JOURNAL, JobFiles
 from engine.testing.simulations.mapreduce.job_inputs import HANGS, BadRecords, JobInputs
-from engine.testing.simulations.mapreduce.mutants import MUTANTS, OLD_NAMES
+from engine.testing.simulations.mapreduce.mutants import MUTANTS
 from engine.testing.simulations.mapreduce.simulated_coordinator import (
     CoordinatorHost,
     SimulatedCoordinator,
@@ -445,7 +445,7 @@ class MapReduceCluster(CoordinatorHost):
             self.workers[node].resume()
 
 
-SIMULATION = SimulationRunner("mapreduce", MapReduceCluster, MUTANTS, old_names=OLD_NAMES)
+SIMULATION = SimulationRunner("mapreduce", MapReduceCluster, MUTANTS)
 
 if __name__ == "__main__":
     raise SystemExit(SIMULATION.main())

@@ -130,15 +130,3 @@ def retry_with_new_sequence_number(original: Any, self: StoreCall, now: Nanos) -
         client, sequence = self.client_state.request_ids.next()
         self.operation = self.operation._replace(client=client, sequence=sequence)
     original(self, now)
-
-
-OLD_NAMES = {
-    "answered_before_forwarded": "response_before_acknowledgement",
-    "uninitialised_promoted": "incomplete_backup_promoted",
-    "restart_unnoticed": "restart_ignored",
-    "forward_of_any_view": "forward_of_any_view_accepted",
-    "serves_before_it_is_noted": "served_before_acknowledgement",
-    "repeated_is_done_again": "duplicate_request_executed",
-    "new_number_when_asked_again": "retry_with_new_sequence_number",
-}
-"""Earlier names of mutants, which `--with-bug` still accepts."""

@@ -16,7 +16,7 @@ from engine.labs.primary_backup.messages import APPEND, GET, PUT
 from engine.labs.primary_backup.store_server import Config, StoreServer
 from engine.labs.views import view_service as views
 from engine.sansio import SECOND, Nanos
-from engine.testing.simulations.primary_backup.mutants import MUTANTS, OLD_NAMES
+from engine.testing.simulations.primary_backup.mutants import MUTANTS
 from engine.testing.simulator.clients import Client, ClientCluster, ClientOperation
 from engine.testing.simulator.cluster import Process
 from engine.testing.simulator.event_queue import MILLISECOND
@@ -201,7 +201,7 @@ UNSUPPORTED_FAULTS = {
     "amnesia": "the view service restarts without its state, and makes a new server primary",
 }
 
-SIMULATION = SimulationRunner("pb", StoreCluster, MUTANTS, UNSUPPORTED_FAULTS, OLD_NAMES)
+SIMULATION = SimulationRunner("pb", StoreCluster, MUTANTS, UNSUPPORTED_FAULTS)
 
 if __name__ == "__main__":
     raise SystemExit(SIMULATION.main())

@@ -291,16 +291,3 @@ def read_confirmed_by_old_round(original: Any, self: ReadIndexQueue) -> None:
     if self._waiting and not self._unconfirmed and self.round:
         self.round -= 1
     original(self)
-
-
-OLD_NAMES = {
-    "truncates_matching_tail": "matching_tail_truncated",
-    "half_is_a_majority": "half_counts_as_quorum",
-    "majority_of_old_members": "old_configuration_counted",
-    "heartbeat_of_the_past": "stale_leader_accepted",
-    "vote_forgotten_when_given": "vote_forgotten",
-    "piece_waits_for_silence": "lost_chunk_resent_late",
-    "read_confirmed_by_the_past": "read_confirmed_by_old_round",
-    "damage_taken_for_torn": "damage_treated_as_torn_write",
-}
-"""Earlier names of mutants, which `--with-bug` still accepts."""

@@ -22,7 +22,7 @@ from engine.raft.messages import Appended, Propose, RequestReadIndex, RequestRef
 from engine.sansio import SECOND, Nanos
 from engine.testing.simulations.raft.cluster import NodeGroup
 from engine.testing.simulations.raft.faults import FaultSchedule
-from engine.testing.simulations.raft.mutants import MUTANTS, OLD_NAMES
+from engine.testing.simulations.raft.mutants import MUTANTS
 from engine.testing.simulations.raft.simulated_node import SimulatedNode
 from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.runner import InvariantViolation, SimulationRunner
@@ -285,7 +285,7 @@ class RaftCluster(NodeGroup):
         return all(n.state.applied >= self.acknowledged_index for n in members)
 
 
-SIMULATION = SimulationRunner("raft", RaftCluster, MUTANTS, old_names=OLD_NAMES)
+SIMULATION = SimulationRunner("raft", RaftCluster, MUTANTS)
 
 if __name__ == "__main__":
     raise SystemExit(SIMULATION.main())
