@@ -39,9 +39,6 @@ class CommandTree:
         try:
             self._dispatch([*command, DESCRIBE])
         except Described as described:
-            if isinstance(described.subject, Parser):
-                for parser in (described.subject, *described.subject.modes):
-                    parser.hide_old_spellings()
             return described.subject
         raise AssertionError(f"engine {command_line(command)} has parsed no arguments")
 

@@ -10,7 +10,7 @@ from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from engine.terminal import next_command, print_lines, print_progress, quote_path, terminal_width
-from engine_cmd.flags import CommandGroup, Old, print_json
+from engine_cmd.flags import CommandGroup, print_json
 
 if TYPE_CHECKING:
     from engine.corpora.fetch import Report
@@ -29,7 +29,6 @@ examples:
   engine data fetch --out texts
   engine data generate --out texts --size 1G
 """
-OUT = ("--out", Old("--to"))
 
 
 def fetch(argv: list[str]) -> int:
@@ -43,7 +42,7 @@ def fetch(argv: list[str]) -> int:
     )
     parser = DATA.parser("fetch", description)
     parser.add_argument(
-        *OUT, metavar="DIR", help="folder for the books (default: texts)", default="texts"
+        "--out", metavar="DIR", help="folder for the books (default: texts)", default="texts"
     )
     mirrors = (
         "a folder, a .tar[.gz|.xz] or .zip, or a URL of one, with the catalogue's file names or "
@@ -65,7 +64,7 @@ def generate(argv: list[str]) -> int:
         "counts (DIR/_counts.tsv). The same arguments give the same bytes on every machine."
     )
     parser = DATA.parser("generate", description)
-    parser.add_argument(*OUT, metavar="DIR", help="folder for the texts", required=True)
+    parser.add_argument("--out", metavar="DIR", help="folder for the texts", required=True)
     parser.add_argument(
         "--size", required=True, help="total size in bytes, or such as 64M or 1G (powers of 1024)"
     )

@@ -32,16 +32,6 @@ WRITTEN_IN_PLACE = ("html", "trace")
 /dev/stdout."""
 
 
-class Old(str):
-    """An earlier spelling of a verb, an option or a choice. It is accepted, and never shown."""
-
-
-def listed(words: Iterable[str]) -> list[str]:
-    """Return the words without their deprecated (`Old`) spellings, which help, completion and
-    errors must not show."""
-    return [word for word in words if not isinstance(word, Old)]
-
-
 class Described(BaseException):
     """Exception by which a command describes itself when it is called with the argument `DESCRIBE`.
 
@@ -102,16 +92,6 @@ class Parser(argparse.ArgumentParser):
     def __init__(self, **options: Any) -> None:
         kept = {"formatter_class": _HelpFormatter, "allow_abbrev": False}
         super().__init__(**{**kept, **options})
-        self._old_choices: set[tuple[str, str]] = set()
-
-    def hide_old_spellings(self) -> None:
-        """Hide deprecated (`Old`) options and choices from help and error messages. They are still
-        accepted, because argparse finds options through a separate index."""
-        for action in self._actions:
-            action.option_strings = listed(action.option_strings)
-            if old := {(action.dest, one) for one in action.choices or () if isinstance(one, Old)}:
-                self._old_choices |= old
-                action.choices = listed(action.choices or ())
 
     def error(self, message: str) -> NoReturn:
         message = re.sub(r"://.*@", "://…@", message)  # a URL may have a password
@@ -119,13 +99,12 @@ class Parser(argparse.ArgumentParser):
         raise UsageError(f"{message} (see `{verbs} --help{separator}{command}`).")
 
     def find_option(self, word: str) -> argparse.Action | None:
-        """Return the option that a word such as `--seed` or `--seed=7` names, in any spelling."""
+        """Return the option that a word such as `--seed` or `--seed=7` names."""
         return self._option_string_actions.get(word.partition("=")[0])
 
     def parse_args(self, args: list[str]) -> argparse.Namespace:  # type: ignore[override]
         if args == [DESCRIBE]:
             raise Described(self)
-        self.hide_old_spellings()
         flags, unknown = self.parse_known_args(args)
         if unknown:
             shown = (action for action in self._actions if action.help != argparse.SUPPRESS)
@@ -141,8 +120,6 @@ class Parser(argparse.ArgumentParser):
     def _check_value(self, action: argparse.Action, value: object) -> None:
         """Check a value against an argument's choices, and suggest the closest choice for a typo. A
         positional `help` prints the help, as it does in place of a verb."""
-        if isinstance(value, str) and (action.dest, value) in self._old_choices:
-            return
         try:
             super()._check_value(action, value)
         except argparse.ArgumentError as error:
@@ -279,9 +256,9 @@ def serve_flags(parser: Parser) -> None:
     connection_flags(parser, "; created if missing")
 
 
-def client_flags(parser: Parser, cluster: str, timeout: float = 10.0, *old: Old) -> None:
+def client_flags(parser: Parser, cluster: str, timeout: float = 10.0) -> None:
     """Add the flags of every client command; `cluster` is the help text of `--cluster`."""
-    cluster_flag(parser, cluster, *old)
+    cluster_flag(parser, cluster)
     help_text = f"timeout in seconds, or never (default: {timeout:g})"
     parser.option("--timeout", "S", help_text, type=seconds, default=timeout)
     parser.flag("--json", "print one JSON object, also for errors")
@@ -296,18 +273,13 @@ def parse_client_flags(
     return parser.parse_args(argv)
 
 
-def cluster_flag(parser: Parser, cluster: str, *old: Old) -> None:
+def cluster_flag(parser: Parser, cluster: str) -> None:
     help_text = f"{cluster} (default: $ENGINE_CLUSTER)"
     default = os.environ.get("ENGINE_CLUSTER")
-    parser.add_argument("--cluster", *old, metavar="STORE", help=help_text, default=default)
+    parser.add_argument("--cluster", metavar="STORE", help=help_text, default=default)
 
 
-EXISTING_STORE = ("--cluster", Old("--dir"))
-"""Spellings of the option that names an existing store. `--dir` is deprecated for that, because
-other commands use it for a folder to create or to serve."""
-
-
-def folder_flag(parser: Parser, help_text: str, names: Iterable[str] = EXISTING_STORE) -> None:
+def folder_flag(parser: Parser, help_text: str, names: Iterable[str] = ("--cluster",)) -> None:
     """Add the option that names a store's folder; its value is stored as `dir`. It is required
     unless ENGINE_CLUSTER is set."""
     store = os.environ.get("ENGINE_CLUSTER") or None
@@ -416,18 +388,14 @@ is the summary that the help shows.
 
 class CommandGroup:
     """A command with subcommands, `engine NAME VERB`: dispatches to the verb's function, and prints
-    the group's help.
+    the group's help."""
 
-    Keyword arguments add deprecated names of verbs, which work but are not shown.
-    """
-
-    def __init__(self, name: str, examples: str, verbs: Iterable[Verb], **old: Verb) -> None:
+    def __init__(self, name: str, examples: str, verbs: Iterable[Verb]) -> None:
         self.name, self.examples = name, examples
         self.verbs = {verb.__name__.removesuffix("_").replace("_", "-"): verb for verb in verbs}
-        self.verbs |= {Old(name): verb for name, verb in old.items()}
 
     def summaries(self) -> dict[str, str]:
-        return {name: self.verbs[name].__doc__ or "" for name in listed(self.verbs)}
+        return {name: verb.__doc__ or "" for name, verb in self.verbs.items()}
 
     def main(self, argv: list[str]) -> int:
         """Run a subcommand and return its exit code. Operational errors are raised."""

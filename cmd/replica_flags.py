@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
 from engine_cmd import health_flags
-from engine_cmd.flags import Old, Parser, ensure_token_file, float_between, non_negative_int
+from engine_cmd.flags import Parser, ensure_token_file, float_between, non_negative_int
 
 if TYPE_CHECKING:
     from engine.raft.config import Timeouts
@@ -51,11 +51,16 @@ def add_replica_flags(parser: Parser) -> None:
     parser.option("--segment-bytes", "N", help_text, type=non_negative_int)
 
 
+class _WithFixedTiming(list[str]):
+    """Choices that also accept `fixed`, which help, completion and errors do not list."""
+
+    def __contains__(self, name: object) -> bool:
+        return name == "fixed" or super().__contains__(name)
+
+
 def timing_flag(parser: Parser, *, for_tests: bool = True) -> None:
     """Add `--timing`. The profile `fixed` is only for engine's own tests, so it is not shown."""
-    choices = ["lan", "labs"]
-    if for_tests:
-        choices.append(Old("fixed"))
+    choices = (_WithFixedTiming if for_tests else list)(["lan", "labs"])
     help_text = "timeout profile; labs has longer timeouts (default: lan)"
     parser.add_argument("--timing", choices=choices, default="lan", help=help_text)
 

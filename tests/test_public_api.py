@@ -7,11 +7,10 @@ release, `PYTHONPATH=tests:tests/shared python tests/test_public_api.py` adds th
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -19,10 +18,6 @@ from typing import Any
 import pytest
 from raft_group import RaftGroup
 from support import engine, eventually
-
-from engine_cmd.command_tree import with_modes
-from engine_cmd.flags import DESCRIBE, Described
-from engine_cmd.main import VERBS, dispatch
 
 FOLDER = Path(__file__).parent / "public_api"
 Words = dict[str, set[str]]
@@ -52,42 +47,6 @@ def missing_words(name: str, found: Words) -> Words:
     return {command: words for command, words in lost.items() if words}
 
 
-# --- command line --------------------------------------------------------------------------------
-
-
-def describe(command: str) -> Any:
-    """Return the parser of a command, with its old spellings, or the verbs of a group."""
-    with pytest.raises(Described) as found:
-        dispatch([*command.split(), DESCRIBE])
-    return found.value.subject
-
-
-def commands(names: Iterable[str] = VERBS) -> Iterator[str]:
-    """Yield the commands that have a parser."""
-    for name in names:
-        if isinstance(subject := describe(name), argparse.ArgumentParser):
-            yield name
-        else:
-            yield from commands(f"{name} {verb}" for verb in subject)
-
-
-def words_of(parser: argparse.ArgumentParser) -> Iterator[str]:
-    """Flags, positional arguments, and the choices of both."""
-    for action in (one for mode in with_modes(parser) for one in mode._actions):
-        if action.dest != "help":
-            yield from action.option_strings or [str(action.metavar or "{}")]
-            for name in action.option_strings or [""]:
-                yield from (f"{name}={one}" for one in action.choices or ())
-
-
-def flags_of(names: Iterable[str]) -> Words:
-    return {name: set(words_of(describe(name))) for name in names}
-
-
-def test_commands_have_the_flags_of_all_releases() -> None:
-    assert not missing_words("flags.txt", flags_of(read_words("flags.txt")))
-
-
 # --- JSON and metrics ----------------------------------------------------------------------------
 
 
@@ -114,18 +73,18 @@ kv watch --prefix a --after 0 --limit 2
 kv lease grant 100
 kv lease show 1
 kv lease list
-kv lease alive 1
+kv lease keep-alive 1 --once
 kv lease revoke 1
 kv txn txn
 kv status
 kv hash
 kv member list
-kv snapshot backup
+kv backup backup
 kv quota
 kv export exported
 kv import exported
 kv get missing
-kv down --dir store
+kv down --cluster store
 shards up --groups 1 --replicas 1 --shards 2 --dir sharded --detach
 shards status --cluster sharded
 shards query --cluster sharded
@@ -134,7 +93,7 @@ raft init r
 mr run wordcount text --out out --workers 1 --top 1
 count text --top 1
 mr apps
-data generate --to texts --size 1M
+data generate --out texts --size 1M
 keys new --dir keys a
 keys allow keys keys/a.public --role client
 keys list keys
@@ -164,8 +123,8 @@ def outputs(folder: Path) -> Iterator[tuple[str, str]]:
             status = ("raft", "status", "--cluster", f"{address}.a", "--json")
             yield "raft status", engine(*status, cwd=folder).out
     finally:
-        engine("kv", "down", "--dir", "store", cwd=folder)
-        engine("shards", "down", "--dir", "sharded", cwd=folder)
+        engine("kv", "down", "--cluster", "store", cwd=folder)
+        engine("shards", "down", "--cluster", "sharded", cwd=folder)
 
 
 def _metrics_if_up(store: Path) -> str:
@@ -191,6 +150,5 @@ def test_json_keys_and_metrics_are_there(tmp_path: Path) -> None:
 
 
 if __name__ == "__main__":
-    add_words("flags.txt", flags_of(commands()))
     with TemporaryDirectory() as temporary:
         add_words("outputs.txt", recorded(Path(temporary)))

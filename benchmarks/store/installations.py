@@ -27,7 +27,7 @@ def started_store(python: str, folder: Path, *flags: str, command: str = "kv") -
     try:
         yield str(folder)
     finally:
-        run([*program, "down", "--dir", str(folder)])
+        run([*program, "down", "--cluster", str(folder)])
 
 
 def pids_of(folder: str) -> list[int]:

@@ -89,8 +89,6 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
     details = [*_causes(program.events)] if verdict == "failed" else []
     repeat = repeat_command(parser, argv, seed=seed)
     result = {"command": command, **_figures(program), "check_exit_code": check_code}
-    if verdict == "undecided":  # scripts know this form from earlier releases
-        result["error"] = f"undecided: {reason}"
     report = FaultReport(verdict, reason, seed, details, folder, repeat, result)
     return print_report(report, as_json=flags.json)
 

@@ -22,7 +22,6 @@ from engine.testing.kill_tests.server_chaos.faults import (
     server_kinds,
 )
 from engine_cmd.flags import (
-    Old,
     Parser,
     float_between,
     int_between,
@@ -88,7 +87,7 @@ def parser() -> Parser:
         f"(default: {FAULT_SECONDS_OF_CLUSTER}; for one node: {FAULT_SECONDS_OF_ONE_NODE})"
     )
     parser.option("--fault-seconds", "S", help_text, type=float_between(0.1, 600))
-    evidence_flag(parser, Old("--dir"), "the history and the logs")
+    evidence_flag(parser, "the history and the logs")
     patience_flag(parser)
     parser.flag(
         "--list", "list the kinds of faults: for a single server, or with FILE for a cluster"

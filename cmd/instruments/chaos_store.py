@@ -11,7 +11,7 @@ from engine.errors import RefusedError, UsageError
 from engine.runtime.system import IS_LINUX, raise_descriptor_limit
 from engine.terminal import Verbatim, print_lines, print_progress, quote_path
 from engine.testing.fault_report import EvidenceFolder, FaultReport
-from engine_cmd.flags import Old, Parser, int_between, non_negative_int, print_json
+from engine_cmd.flags import Parser, int_between, non_negative_int, print_json
 from engine_cmd.instruments.reporting import (
     evidence_flag,
     patience_flag,
@@ -93,7 +93,7 @@ def add_common_flags(parser: Parser, duration: str, replicas: int, evidence: str
     parser.option("--replicas", "N", help_text, type=non_negative_int, default=0)
     parser.option("--only", "KIND,…", "inject only these faults", default="")
     patience_flag(parser)
-    evidence_flag(parser, Old("--dir"), evidence)
+    evidence_flag(parser, evidence)
     parser.flag("--json", "print one JSON object, also for errors")
 
 

@@ -17,7 +17,7 @@ from engine.testing.crash.settings import (
     shell_command,
 )
 from engine.testing.fault_report import EvidenceFolder
-from engine_cmd.flags import Old, Parser, int_between, non_negative_int, seconds
+from engine_cmd.flags import Parser, int_between, non_negative_int, seconds
 from engine_cmd.instruments.arguments import require_page_path, require_program
 from engine_cmd.instruments.reporting import evidence_flag, print_report, repeat_command
 from engine_cmd.instruments.verdicts import StoppedBySignal, run_check, stop_on_signals
@@ -98,7 +98,7 @@ def _parser() -> Parser:
         type=count,
         default=0,
     )
-    evidence_flag(parser, Old("--out"), "the state of --replay, or one state for each finding")
+    evidence_flag(parser, "the state of --replay, or one state for each finding")
     parser.option(
         "--html",
         "FILE",

@@ -11,7 +11,7 @@ from typing import Any
 
 from engine.terminal import print_progress, terminal_width
 from engine.testing.fault_report import EvidenceFolder, FaultReport
-from engine_cmd.flags import Old, Parser, int_between, non_negative_int
+from engine_cmd.flags import Parser, int_between, non_negative_int
 from engine_cmd.instruments.reporting import (
     evidence_flag,
     patience_flag,
@@ -48,7 +48,7 @@ def _parser() -> Parser:
     parser.option("--seed", "N", "seed of the faults (default: random)", type=non_negative_int)
     help_text = "repeat the test with N seeds, counting up from --seed (default: 1)"
     parser.option("--seeds", "N", help_text, type=int_between(1, 100_000), default=1)
-    evidence_flag(parser, Old("--dir"), "the outputs that differ")
+    evidence_flag(parser, "the outputs that differ")
     help_text = "number of worker processes (default: number of cores, at least 2)"
     parser.option("--workers", "N", help_text, type=int_between(1, 512))
     parser.flag("--no-experiments", "only inject faults; skip the experiments on the job's methods")

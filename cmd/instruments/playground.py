@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import EngineError
 from engine.terminal import Verbatim, print_lines
-from engine_cmd.flags import Old, Parser, int_between, print_json
+from engine_cmd.flags import Parser, int_between, print_json
 from engine_cmd.instruments.verdicts import stop_on_signals
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ def main(argv: list[str]) -> int:
     """Run the playground until a signal ends it."""
     parser = Parser(prog="engine playground", description=DESCRIPTION)
     help_text = "address of the page (default: any free port)"
-    parser.add_argument("--listen", Old("--port"), metavar="127.0.0.1:PORT", help=help_text)
+    parser.option("--listen", "127.0.0.1:PORT", help_text)
     help_text = "duration of an undisturbed round of the word count (default: 30)"
     parser.option("--round-seconds", "S", help_text, type=int_between(1, 300), default=30)
     parser.flag("--json", "print one JSON object when the page is ready, also for errors")

@@ -13,17 +13,16 @@ from itertools import takewhile
 
 from engine.terminal import command_line, print_lines
 from engine.testing.fault_report import FaultReport
-from engine_cmd.flags import Old, Parser, float_between, print_json
+from engine_cmd.flags import Parser, float_between, print_json
 from engine_cmd.instruments.verdicts import EXIT_CODES
 
 
-def evidence_flag(parser: Parser, old: Old, contents: str) -> None:
-    """Add `--evidence`, with `old` as its deprecated spelling. `contents` says in the help what the
-    folder keeps."""
+def evidence_flag(parser: Parser, contents: str) -> None:
+    """Add `--evidence`. `contents` says in the help what the folder keeps."""
     help_text = (
         f"a new folder in which to keep {contents} (default: a folder is kept only after a failure)"
     )
-    parser.add_argument("--evidence", old, metavar="DIR", help=help_text, default="")
+    parser.option("--evidence", "DIR", help_text, default="")
 
 
 def patience_flag(parser: Parser) -> None:

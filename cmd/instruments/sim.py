@@ -18,7 +18,6 @@ SIMULATIONS = {
     "shards": "engine.testing.simulations.shards.simulation",
 }
 """Module of each simulation."""
-OLD_NAMES = {"backup": "pb"}
 
 HELP = """\
 usage: engine sim NAME --seed N [--seeds COUNT] [--steps M] [--with-bug BUG]
@@ -42,7 +41,6 @@ def main(argv: list[str]) -> int:
         return main(help_arguments(rest))
     if name == DESCRIBE:
         raise Described(dict.fromkeys(SIMULATIONS, ""))
-    name = OLD_NAMES.get(name, name)
     if name not in SIMULATIONS:
         raise UnknownVerb(["sim"], name)
     from importlib import import_module

@@ -37,5 +37,5 @@ is unknown, 6 refused.
 ADMIN_MODULES = (admin, serve, monitoring, members, backup)
 CLIENT_MODULES = (reads, writes, watch, lease, lock, transfer)
 VERBS = tuple(verb for module in ADMIN_MODULES + CLIENT_MODULES for verb in module.VERBS)
-KV = CommandGroup("kv", EXAMPLES, VERBS, snapshot=backup.backup, page=monitoring.dashboard)
+KV = CommandGroup("kv", EXAMPLES, VERBS)
 main = KV.main

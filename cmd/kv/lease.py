@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, UsageError
 from engine.terminal import print_lines, print_notice
-from engine_cmd.flags import Old, kv_parser, print_json, print_result
+from engine_cmd.flags import kv_parser, print_json, print_result
 from engine_cmd.kv.client_flags import connect, count_keys, parse_flags
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ Manage leases; keys that were written with a lease are deleted when it ends.
 def lease(argv: list[str]) -> int:
     """grant, list, renew and revoke leases"""
     parser = kv_parser("lease", HELP)
-    with_argument = ("grant", "show", "keep-alive", "revoke", Old("alive"))
+    with_argument = ("grant", "show", "keep-alive", "revoke")
     parser.add_argument("what", choices=("list", *with_argument))
     # It cannot be optional: argparse would not find it in `lease show --json ID`.
     if "list" not in argv or {*with_argument} & {*argv}:
@@ -37,8 +37,6 @@ def lease(argv: list[str]) -> int:
         parser.add_argument("argument", metavar="SECONDS|ID", help=help_text)
     parser.flag("--once", "with keep-alive: renew it once, and print the remaining seconds")
     flags = parse_flags(parser, argv)
-    if flags.what == "alive":
-        flags.what, flags.once = "keep-alive", True
     if flags.once and flags.what != "keep-alive":
         parser.error("--once is only valid with keep-alive")
     with connect(flags) as store:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, UsageError
 from engine.kv.store_parts import CONTROLLER, part_label, part_name
 from engine.terminal import print_lines
-from engine_cmd.flags import Old, client_flags, fail_with_result, kv_parser, print_json
+from engine_cmd.flags import client_flags, fail_with_result, kv_parser, print_json
 from engine_cmd.kv.admin_flags import CLUSTER, group_flag, resolve_endpoints, whole_sharded_store
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ def upgrade(argv: list[str]) -> int:
     parser.epilog = EPILOG
     group_flag(parser)
     end = argv.index("--") if "--" in argv else len(argv)
-    client_flags(parser, CLUSTER, TIMEOUT_SECONDS, Old("--dir"))  # of `engine shards upgrade`
+    client_flags(parser, CLUSTER, TIMEOUT_SECONDS)
     flags, command = parser.parse_args(argv[:end]), argv[end + 1 :]
     if end < len(argv) and not command:
         raise UsageError("A command that restarts a replica must follow `--`.")

@@ -21,7 +21,7 @@ from engine_cmd.flags import (
 from engine_cmd.kv.reports import print_warnings, warnings_json
 from engine_cmd.kv.values import read_bytes
 from engine_cmd.raft.flags import ADMIN_ENDPOINTS, CLIENT_ENDPOINTS, endpoints, fetch_statuses
-from engine_cmd.raft.members import change_several, lead, member
+from engine_cmd.raft.members import member
 from engine_cmd.raft.replicated import call, down, up
 from engine_cmd.replica_flags import add_replica_flags, replica_config
 
@@ -188,5 +188,5 @@ def _connect(flags: Namespace) -> CommandClient:
 
 
 VERBS = (up, call, down, init, serve, submit, look, status, metrics, member)
-RAFT = CommandGroup("raft", EXAMPLES, VERBS, members=change_several, lead=lead)
+RAFT = CommandGroup("raft", EXAMPLES, VERBS)
 main = RAFT.main

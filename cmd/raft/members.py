@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 from engine.errors import UsageError
 from engine_cmd.flags import (
     CommandGroup,
-    Parser,
     connection_options,
     non_negative_int,
     parse_client_flags,
@@ -95,19 +94,6 @@ def lead(argv: list[str]) -> int:
     with _leader(flags) as (leader, _):
         leader.transfer_leadership(flags.member)
     return 0
-
-
-def change_several(argv: list[str]) -> int:
-    """Run `engine raft members`, the older form of `engine raft member`, which takes its changes as
-    the options `--add`, `--learner` and `--remove`."""
-    if {"-h", "--help"} & {*argv}:
-        return member(["--help"])
-    parser = Parser(prog="engine raft member")
-    parser.repeatable("--add", PLACED)
-    parser.repeatable("--learner", PLACED)
-    parser.repeatable("--remove", "MEMBER", type=non_negative_int)
-    flags = parse_client_flags(parser, argv, ADMIN_ENDPOINTS)
-    return _change(flags, flags.remove, flags.add, flags.learner)
 
 
 def _change(

@@ -7,7 +7,6 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from engine_cmd.flags import (
-    EXISTING_STORE,
     Parser,
     connection_flags,
     folder_flag,
@@ -30,7 +29,7 @@ def folder_parser(
     verb: str,
     description: str,
     help_text: str = "folder of the store on this machine",
-    names: Iterable[str] = EXISTING_STORE,
+    names: Iterable[str] = ("--cluster",),
 ) -> Parser:
     """Return the argument parser for a verb of `engine shards`. It has `--json`, and an option for
     the store's location, whose value is `flags.dir`."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from engine.errors import RefusedError, UsageError
 from engine.terminal import next_command, print_lines, quote_path
 from engine_cmd import health_flags
-from engine_cmd.flags import Old, int_between, print_json, print_result
+from engine_cmd.flags import int_between, print_json, print_result
 from engine_cmd.kv import redis_flags
 from engine_cmd.kv.quota import quota_arguments, quota_flag
 from engine_cmd.shards.flags import (
@@ -49,7 +49,7 @@ def up(argv: list[str]) -> int:
         "up",
         "Start the groups and the shard controller in a folder, which is created if missing. An "
         "unsharded store in that folder becomes the first group, without being stopped.",
-        names=("--dir", Old("--cluster")),
+        names=("--dir",),
     )
     help_text = "number of groups (default: those that exist, or 2)"
     parser.option("--groups", "N", help_text, type=int_between(1, GROUPS_MAX))

@@ -4,7 +4,7 @@ They are the tests of a store, a replicated class, a client program, a server, a
 
 A command uses them with three functions of `engine_cmd.instruments.reporting`:
 
-    evidence_flag(parser, Old("--dir"), "the history and the logs")
+    evidence_flag(parser, "the history and the logs")
     ...
     with EvidenceFolder(flags.evidence, "server.chaos") as evidence:
         verdict = run()  # or run(evidence.create()), if the test writes there all the time

@@ -48,17 +48,17 @@ def plan(tmp_path: Path) -> str:
 @pytest.mark.parametrize(
     ("arguments", "code", "message"),
     [
-        (["--dir", "d", "--seconds", "-1"], 2, "not a number from 1 to 86,400"),
-        (["--dir", "d", "--seed", "-1"], 2, "not a number without sign"),
-        (["--dir", "d", "--seconds", "86401"], 2, "not a number from 1 to 86,400"),
-        (["--dir", "d", "--replicas", "4"], 2, "A run has 3, 5 or 7 replicas, not 4."),
-        (["--dir", "d", "--only", "flood"], 2, "Unknown fault 'flood': use one of quiet,"),
-        (["--dir", "d", "--only", "kill:peers"], 2, "kill needs a target: leader, one,"),
-        (["--dir", "d", "--plan", "none"], 3, "There is no plan none."),
-        (["--dir", "d", "--plan", "x", "--seed", "1"], 2, "cannot be combined with"),
-        (["--dir", "d", "--unsafe", "no-fsync"], 6, "add --i-am-testing"),
-        (["--dir", "d", "--unsafe", "x", "--i-am-testing"], 2, "Unknown unsafe switch 'x'"),
-        (["--dir", "d", "--patience", "0"], 2, "is not a number from 1 to 100"),
+        (["--evidence", "d", "--seconds", "-1"], 2, "not a number from 1 to 86,400"),
+        (["--evidence", "d", "--seed", "-1"], 2, "not a number without sign"),
+        (["--evidence", "d", "--seconds", "86401"], 2, "not a number from 1 to 86,400"),
+        (["--evidence", "d", "--replicas", "4"], 2, "A run has 3, 5 or 7 replicas, not 4."),
+        (["--evidence", "d", "--only", "flood"], 2, "Unknown fault 'flood': use one of quiet,"),
+        (["--evidence", "d", "--only", "kill:peers"], 2, "kill needs a target: leader, one,"),
+        (["--evidence", "d", "--plan", "none"], 3, "There is no plan none."),
+        (["--evidence", "d", "--plan", "x", "--seed", "1"], 2, "cannot be combined with"),
+        (["--evidence", "d", "--unsafe", "no-fsync"], 6, "add --i-am-testing"),
+        (["--evidence", "d", "--unsafe", "x", "--i-am-testing"], 2, "Unknown unsafe switch 'x'"),
+        (["--evidence", "d", "--patience", "0"], 2, "is not a number from 1 to 100"),
     ],
 )
 def test_invalid_flags_are_rejected(
@@ -73,16 +73,16 @@ def test_invalid_flags_are_rejected(
 def test_unusable_folders_are_rejected(tmp_path: Path) -> None:
     """A folder must be empty, and on a disk, because memory survives no power loss."""
     (tmp_path / "file").touch()
-    ran = engine("chaos", "--dir", str(tmp_path), "--json")
+    ran = engine("chaos", "--evidence", str(tmp_path), "--json")
     assert ran.code == 6
     assert "is not empty: name a new folder" in json.loads(ran.out)["error"]
-    ran = engine("chaos", "--dir", str(tmp_path / "file"))
+    ran = engine("chaos", "--evidence", str(tmp_path / "file"))
     assert ran.code == 2
     assert "cannot be created" in ran.err
     memory = Path("/dev/shm")
     if memory.is_dir():
         folder = memory / f"engine-{os.getpid()}"
-        ran = engine("chaos", "--dir", str(folder))
+        ran = engine("chaos", "--evidence", str(folder))
         assert ran.code == 2
         assert "is on a tmpfs, in memory: use a folder on a disk." in ran.err
         assert not folder.exists()
@@ -125,7 +125,7 @@ def test_sharded_run_has_all_faults() -> None:
 @pytest.mark.usefixtures("library")
 def test_plan_is_replayed(plan: str, tmp_path: Path) -> None:
     folder = tmp_path / "run"
-    ran = engine("chaos", "--dir", str(folder), "--plan", plan, *PATIENT, "--json")
+    ran = engine("chaos", "--evidence", str(folder), "--plan", plan, *PATIENT, "--json")
     assert ran.code == 0, ran
     report = json.loads(ran.out)
     assert (report["verdict"], report["violations"], report["error"]) == ("ok", [], None)
@@ -146,7 +146,9 @@ def test_plan_is_replayed(plan: str, tmp_path: Path) -> None:
 def test_mutant_store_reports_violation(tmp_path: Path) -> None:
     folder = tmp_path / "run"
     words = ("--seconds", int(WATCHDOG), "--seed", 2, "--only", "resets:clients", "--replicas", 3)
-    ran = engine("chaos", "--dir", str(folder), *words, "--unsafe", "no-dedupe", "--i-am-testing")
+    ran = engine(
+        "chaos", "--evidence", str(folder), *words, "--unsafe", "no-dedupe", "--i-am-testing"
+    )
     assert ran.code == 1, ran
     assert "the store broke its guarantees:" in ran.out
     if json.loads((folder / "plan.json").read_text())["accidents"]:
@@ -168,7 +170,9 @@ main()
 def test_undecided_run_has_its_own_exit_code(plan: str, tmp_path: Path) -> None:
     """A run whose searches reach their limit continues, and reports it at the end."""
     folder = tmp_path / "run"
-    ran = engine("chaos", "--dir", str(folder), "--plan", plan, *PATIENT, "--json", code=LIMITED)
+    ran = engine(
+        "chaos", "--evidence", str(folder), "--plan", plan, *PATIENT, "--json", code=LIMITED
+    )
     assert ran.code == 5, ran
     report = json.loads(ran.out)
     assert (report["verdict"], report["violations"]) == ("undecided", [])
@@ -230,7 +234,14 @@ def test_signal_ends_run_without_running_replicas(tmp_path: Path) -> None:
 @contextmanager
 def _running(tmp_path: Path, *flags: str) -> Iterator[subprocess.Popen[str]]:
     """Start a run, wait for its first fault, and end it after the test."""
-    command = [sys.executable, "-m", "engine_cmd.main", "chaos", "--dir", str(tmp_path / "run")]
+    command = [
+        sys.executable,
+        "-m",
+        "engine_cmd.main",
+        "chaos",
+        "--evidence",
+        str(tmp_path / "run"),
+    ]
     with subprocess.Popen(
         [*command, *flags], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as process:

@@ -87,7 +87,7 @@ def test_correct_program_succeeds(
     [("append_again", "pause:all"), ("incr_again", "kill:all"), ("add_without_lock", "kill")],
 )
 def test_planted_bug_fails(method: str, only: str, tmp_path: Path) -> None:
-    with chaos("--only", only, "--dir", str(tmp_path / "logs"), "--", *COUNTER, method) as run:
+    with chaos("--only", only, "--evidence", str(tmp_path / "logs"), "--", *COUNTER, method) as run:
         err, out = run.stderr.read(), run.stdout.read()
         assert run.wait() == 1, err
     assert re.search(r"counted \d+ times, but the total is \d+", err)
@@ -255,16 +255,24 @@ def test_seed_fixes_the_faults_and_the_first_one_kills_the_leader() -> None:
         (["--only", "kill-program", "--", "true"], 2, "add --restart"),
         (["--check", " ", "--", "true"], 2, "--check is empty"),
         (
-            ["--check", "true", "--dir", "new"],
+            ["--check", "true", "--evidence", "new"],
             2,
             "--check is only valid in `engine chaos -- COMMAND`",
         ),
-        (["--restart", "--dir", "new"], 2, "--restart is only valid in `engine chaos -- COMMAND`"),
+        (
+            ["--restart", "--evidence", "new"],
+            2,
+            "--restart is only valid in `engine chaos -- COMMAND`",
+        ),
         (["--plan", "app.py", "--", "true"], 2, "--plan is only valid in `engine chaos` and"),
         (["--replicas", "2", "--", "true"], 2, "3, 5 or 7 replicas, not 2"),
-        (["--dir", ".", "--", "true"], 6, ". is not empty"),
+        (["--evidence", ".", "--", "true"], 6, ". is not empty"),
         (["--fault-seconds", "0", "--", "true"], 2, "not a number from 0.1 to 600"),
-        (["--fault-seconds", "2", "--dir", "new"], 2, "only valid in `engine chaos -- COMMAND`"),
+        (
+            ["--fault-seconds", "2", "--evidence", "new"],
+            2,
+            "only valid in `engine chaos -- COMMAND`",
+        ),
     ],
 )
 def test_wrong_argument_gets_one_sentence(

@@ -85,7 +85,7 @@ def redis(policy: str) -> list[str]:
 
 
 def test_redis_with_always_passes_without_torn_writes() -> None:
-    report = report_of("ok", ONE_ROUND, NOT_TORN, "--dir=run", *redis("always"))
+    report = report_of("ok", ONE_ROUND, NOT_TORN, "--evidence=run", *redis("always"))
     assert {fault["kind"] for fault in report["faults"]} == {"pause", "kill", "power-loss"}
     assert any(fault["changed_files"] for fault in report["faults"])
     checked = json.loads(engine("verify", "run/history.jsonl", "--model=register", "--json").out)
@@ -259,7 +259,7 @@ def test_port_of_another_process_gets_no_connection(command: tuple[str, ...]) ->
         (["missing.py"], "There is no file missing.py"),
         (["--only=split", "--", "true"], "'split' is no fault for a server: use pause, kill,"),
         (["--", "no-such-server"], "is not an executable file"),
-        (["--dir=..", "--", "true"], "is not empty"),
+        (["--evidence=..", "--", "true"], "is not empty"),
     ],
 )
 def test_wrong_argument_gets_one_sentence(

@@ -116,3 +116,12 @@ def test_tab_completes_in_the_shell(tmp_path: Path, name: str) -> None:
 
         enter(f"{load}; engine loaded")
         assert {keys: enter(f"engine {keys}") for keys in TYPED} == TYPED
+
+
+def test_members_of_a_store_and_of_a_group_have_the_same_verbs() -> None:
+    of_store, of_group = (complete(f"engine {group} member ").words for group in ("kv", "raft"))
+    assert [*of_store, "help"] == [*of_group]
+
+
+def test_timing_profile_of_the_tests_is_not_offered() -> None:
+    assert [*complete("engine kv serve --timing ").words] == ["lan", "labs"]

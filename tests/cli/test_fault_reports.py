@@ -109,16 +109,16 @@ def test_folder_is_removed_after_an_error_only_if_it_is_new() -> None:
 
 
 @pytest.mark.parametrize(
-    "given", ["--dir=a --seed 1", "--dir a --seed=1", "--evidence a --evidence=b", ""]
+    "given", ["--evidence=a --seed 1", "--evidence a --seed=1", "--evidence a --evidence=b", ""]
 )
 def test_repeated_command_has_the_seed_and_no_folder(
     given: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "argv", [str(SCRIPT)])
     monkeypatch.setenv("PATH", str(SCRIPT.parent))
-    argv = shlex.split(f"{given} --check 'a --dir b' -- app --dir a --seed 1")
+    argv = shlex.split(f"{given} --check 'a --evidence b' -- app --evidence a --seed 1")
     line = repeat_command(chaos_command.parser(), argv, seed=7)
-    assert line == "engine chaos --check 'a --dir b' --seed=7 -- app --dir a --seed 1"
+    assert line == "engine chaos --check 'a --evidence b' --seed=7 -- app --evidence a --seed 1"
 
 
 def test_repeated_command_starts_python_if_the_first_one_did() -> None:

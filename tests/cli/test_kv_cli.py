@@ -47,12 +47,12 @@ VERBS = (
     "export", "import",
 )  # fmt: skip
 CLUSTER_VERBS = {
-    "status": "", "member": "list", "snapshot": "f", "hash": "", "get": "k", "put": "k v",
+    "status": "", "member": "list", "backup": "f", "hash": "", "get": "k", "put": "k v",
     "append": "k v", "delete": "k", "cas": "k v --absent", "txn": "-", "range": "", "watch": "k",
     "lease": "grant 9", "lock": "l", "export": "", "import": "-",
 }  # fmt: skip
 """Verbs that connect to a cluster, with the other arguments that they need."""
-ADMIN_VERBS = ("status", "member", "snapshot", "hash")
+ADMIN_VERBS = ("status", "member", "backup", "hash")
 """Verbs that take a folder or admin endpoints; the others take client endpoints."""
 SHORT_TIMEOUT = ("--timeout", "0.4")
 ALL_BYTES = bytes(range(256)) * 2
@@ -334,15 +334,15 @@ def test_leases(kv: InProcess) -> None:
     shown = json_result(kv("lease", "show", number, "--json"))
     assert 4000 < shown.pop("remaining") <= 5000
     assert shown == {"lease": int(number), "ttl": 5000, "keys": 1}
-    assert kv("lease", "alive", number) == (0, "5000\n", "")
+    assert kv("lease", "keep-alive", number, "--once") == (0, "5000\n", "")
     kv.fails(2, "--once is only valid with", "lease", "revoke", number, "--once")
     assert json_result(kv("lease", "keep-alive", number, "--once", "--json")) == {
         "lease": int(number), "remaining": 5000,
     }  # fmt: skip
     assert kv("lease", "revoke", number) == (0, "", "")
     kv.fails(3, "The key 'leased' does not exist", "get", "leased")
-    for what in ("show", "alive", "revoke"):
-        kv.fails(3, "The key or lease does not exist", "lease", what, number)
+    for what in ("show", "keep-alive --once", "revoke"):
+        kv.fails(3, "The key or lease does not exist", "lease", *what.split(), number)
     kv.fails(3, "The lease does not exist", "put", "k", "v", "--lease", number)
     kv.fails(2, "is not a lease id", "lease", "show", "x")
     kv.fails(2, "is not a number of seconds", "lease", "grant", "x")
@@ -535,7 +535,7 @@ def test_admin_verbs_accept_endpoints(three: Cluster, kv: InProcess, tmp_path: P
     assert [(row["id"], row["reachable"], len(row["hash"])) for row in rows] == [
         (number, True, 8) for number in (1, 2, 3)
     ]
-    taken = json_result(kv("snapshot", str(tmp_path / "f"), *ends, "--json"))
+    taken = json_result(kv("backup", str(tmp_path / "f"), *ends, "--json"))
     assert taken["revision"] >= revision
     wanted = output["leader"] % 3 + 1
     assert kv("member", "lead", str(wanted), *ends) == (0, "", "")
@@ -566,7 +566,7 @@ def test_admin_verbs_report_unreachable_endpoints(
     }  # fmt: skip
     cli.fails(4, f"No answer at {gone}, so nothing was changed.", "member", "lead", "1", *some)
     none = ("--cluster", gone, "--timeout", "0.2")
-    cli.fails(4, "0 of 1 replicas reachable", "snapshot", str(tmp_path / "f"), *none)
+    cli.fails(4, "0 of 1 replicas reachable", "backup", str(tmp_path / "f"), *none)
     cli.fails(4, "No leader, so nothing was changed: 0 of 1", "member", "lead", *none)
     assert cli("hash", *none)[:2] == (5, "replica 1: no answer\n")
 
@@ -612,7 +612,7 @@ def test_admin_verbs_work_over_tcp_with_keys(tmp_path: Path, cli: InProcess) -> 
         assert served["redis"].startswith("127.0.0.2:")
         put = ("put", "k", "v", "--cluster", served["clients"], "--keys", people.path("ann"))
         revision = int(cli(*put).out)
-        ran = cli("snapshot", str(tmp_path / "f"), *at)
+        ran = cli("backup", str(tmp_path / "f"), *at)
         assert ran.out.startswith(f"revision {revision}, "), ran
         assert json_result(cli("hash", *at, "--json"))["replicas"][0]["revision"] == revision
         cli.fails(6, "--admin endpoints?", "hash", "--cluster", served["clients"], *at[2:])
@@ -721,11 +721,11 @@ def test_up_prints_addresses_and_down_stops_cluster(tmp_path: Path, cli: InProce
             assert f"`engine kv down --cluster {folder}`" in output, (flags, ran)
             assert (ran.err if "--json" in flags else ran.out) == "", (flags, ran)
     finally:
-        ran = cli("down", "--dir", folder)
+        ran = cli("down", "--cluster", folder)
     assert ran == (0, "", "")
     assert not os.path.exists(sockets)
-    cli.fails(3, f"No store is up in {folder}", "down", "--dir", folder)
-    cli.fails(3, f"The folder {folder}/none does not exist", "down", "--dir", f"{folder}/none")
+    cli.fails(3, f"No store is up in {folder}", "down", "--cluster", folder)
+    cli.fails(3, f"The folder {folder}/none does not exist", "down", "--cluster", f"{folder}/none")
     cli.fails(4, "0 of 1 replicas reachable", "get", "k", *at, "--timeout", "0.2")
     cli.fails(6, "has 1 replicas, not 3", "up", "--dir", folder, "--replicas", "3")
     ran = engine("kv", "up", "--dir", folder, "--detach", "--json")
@@ -734,7 +734,7 @@ def test_up_prints_addresses_and_down_stops_cluster(tmp_path: Path, cli: InProce
         assert cli("get", "k", *at) == (0, "v\n", "")
         assert sockets_of(folder) == sockets
     finally:
-        ended = json_result(cli("down", "--dir", folder, "--json"))
+        ended = json_result(cli("down", "--cluster", folder, "--json"))
     assert output.keys() == {"dir", "replicas"}
     assert output["dir"] == ended["dir"] == folder
     assert [one.keys() for one in output["replicas"]] == [{"id", "pid", "client"}]
@@ -828,7 +828,7 @@ def test_no_restart_leaves_killed_replicas_down(tmp_path: Path, cli: InProcess) 
         # The replica refuses every attempt, but the timeout may come before the last refusal.
         assert ran.code == (4 if "nothing was done" in ran.err else 5), ran
         assert re.search("[01] of 3 replicas reachable", ran.err)
-        assert_times_out(cli, few, "snapshot", str(tmp_path / "f"), *at)
+        assert_times_out(cli, few, "backup", str(tmp_path / "f"), *at)
         assert_times_out(cli, f"No leader, so nothing was changed: {few}", "member", "add", *at)
         assert [replica.id for replica in load_cluster(made.dir)] == [1, 2, 3]
         assert cli("get", "k", "--local", *at) == (0, "w\n", "")
@@ -939,14 +939,14 @@ def test_snapshot_and_restore(tmp_path: Path, cli: InProcess) -> None:
         before = json_result(cli("range", *at, "--json"))["keys"]
         hashes = {row["hash"] for row in json_result(cli("hash", *at, "--json"))["replicas"]}
         size = os.path.getsize
-        ran = cli("snapshot", backup, *at)
+        ran = cli("backup", backup, *at)
         assert ran == (0, f"revision {revision}, {size(backup)} bytes\n", "")
-        again = json_result(cli("snapshot", f"{backup}2", *at, "--json"))
+        again = json_result(cli("backup", f"{backup}2", *at, "--json"))
         assert again == {
             "file": f"{backup}2", "revision": revision, "bytes": size(f"{backup}2"),
         }  # fmt: skip
-        cli.fails(6, "exists already: name a new file", "snapshot", backup, *at)
-        cli.fails(2, "cannot be created", "snapshot", str(tmp_path / "no" / "f"), *at)
+        cli.fails(6, "exists already: name a new file", "backup", backup, *at)
+        cli.fails(2, "cannot be created", "backup", str(tmp_path / "no" / "f"), *at)
         cli.fails(6, "is not empty", "restore", backup, "--dir", made.dir)
     assert not [name for name in os.listdir(tmp_path) if name.startswith("backup.")]
     damaged_backups(tmp_path, cli)

@@ -204,10 +204,11 @@ def test_leader_alone_is_a_sufficient_endpoint(three: ThreeMembers, raft: InProc
     eventually(names_reason)
 
 
-@pytest.mark.parametrize("verb", ["look", "status", "lead", "metrics", "submit", "members"])
+@pytest.mark.parametrize(
+    "verb", ["look", "status", "member lead", "metrics", "submit x", "member list"]
+)
 def test_missing_cluster_flag_is_an_error(verb: str, raft: InProcess) -> None:
-    words = (verb, "x") if verb == "submit" else (verb,)
-    ran = raft(*words)
+    ran = raft(*verb.split())
     assert ran.code == 2
     assert "--cluster" in ran.err
 
@@ -217,8 +218,8 @@ def test_missing_cluster_flag_is_an_error(verb: str, raft: InProcess) -> None:
     [
         ("submit x", "0 of 1 replicas reachable"),
         ("look", "0 of 1 replicas reachable"),
-        ("lead", "No leader. Is a majority of the voters running?"),
-        ("members", "No leader. Is a majority of the voters running?"),
+        ("member lead", "No leader. Is a majority of the voters running?"),
+        ("member list", "No leader. Is a majority of the voters running?"),
     ],
 )
 def test_unreachable_cluster_is_an_error(
@@ -302,7 +303,7 @@ def test_lead(three: ThreeMembers, raft: InProcess) -> None:
 
     eventually(is_leader, description="it to lead")
     raft.fails(6, "cannot become leader", "member", "lead", "17", *at)
-    assert raft("lead", *at) == (0, "", "")
+    assert raft("member", "lead", *at) == (0, "", "")
 
 
 def test_members(tmp_path: Path, raft: InProcess) -> None:
@@ -337,11 +338,9 @@ def test_members(tmp_path: Path, raft: InProcess) -> None:
         becomes("voter", "member", "add", address)
         becomes("none", "member", "replace", str(number), f"18=ipc://{path}/absent")
         becomes("none", "member", "remove", "18")
-        becomes("learner", "members", "--learner", address)
-        becomes("none", "members", "--remove", str(number))
         for words in (("remove", "17"), ("move", f"17=ipc://{path}/peers")):
             raft.fails(2, "There is no member 17", "member", *words, *at)
-        raft.fails(2, "is not MEMBER=ENDPOINT", "members", "--add", "17", *at)
+        raft.fails(2, "is not MEMBER=ENDPOINT", "member", "add", "17", *at)
         everyone = map(str, three.members.values())
         raft.fails(6, "a group needs a voter", "member", "remove", *everyone, *at)
 

@@ -135,7 +135,7 @@ def store(verb: str, flags: str) -> Iterator[Any]:
     try:
         yield report(f"{verb} up --dir store --detach {flags}")
     finally:
-        engine(f"{verb} down --dir store")
+        engine(f"{verb} down --cluster store")
     assert (logs := list(Path("store").rglob("*.log")))
     assert not [path for path in logs if b"Traceback" in path.read_bytes()]
 
@@ -326,7 +326,7 @@ def test_temporary_store() -> None:
 
 
 def test_chaos_leaves_out_the_faults_that_need_linux() -> None:
-    ran = engine("chaos --dir run --seconds 8 --replicas 3 --seed 1 --patience 10 --json")
+    ran = engine("chaos --evidence run --seconds 8 --replicas 3 --seed 1 --patience 10 --json")
     assert "need Linux, and are left out: power-loss" in ran.err
     assert (faults := json.loads(ran.out)["accidents"])
     assert not faults.keys() & LINUX_FAULTS
@@ -348,7 +348,7 @@ def test_command_ends_with_a_killed_chaos() -> None:
 @pytest.mark.parametrize(
     ("words", "code"),
     [
-        ("chaos --dir run --only kill,power-loss", 2),
+        ("chaos --evidence run --only kill,power-loss", 2),
         ("chaos --server -- true {port} {dir}", 2),
         ("crash --dir texts -- true", 5),
     ],

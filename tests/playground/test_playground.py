@@ -160,6 +160,6 @@ def test_paused_processes_end_with_the_command(
 def test_port_in_use_is_refused() -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
-        ran = engine("playground", "--port", str(port), "--json")
+        ran = engine("playground", "--listen", str(port), "--json")
     assert (ran.code, ran.err) == (6, "")
     assert json.loads(ran.out)["error"].startswith(f"Cannot listen at 127.0.0.1:{port}: ")

@@ -61,7 +61,7 @@ def test_store_examples_in_python_work(tmp_path: Path) -> None:
         ran = run([sys.executable, "-c", many], cwd=tmp_path)
         assert ran == (0, "1000 keys\n", "")
     finally:
-        ran = engine("kv", "down", "--dir", str(tmp_path / "store"))
+        ran = engine("kv", "down", "--cluster", str(tmp_path / "store"))
     assert ran == (0, "", "")
 
 

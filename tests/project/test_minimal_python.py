@@ -40,7 +40,7 @@ def test_store_runs_a_lua_script(options: dict[str, object]) -> None:
         with RawRedisClient(gateway_addresses(json.loads(ran.out))[1]) as client:
             assert client.call("eval", "return redis.call('incr', KEYS[1])", "1", "n") == b":1\r\n"
     finally:
-        engine("kv", "down", "--dir", "store", **options)
+        engine("kv", "down", "--cluster", "store", **options)
 
 
 def test_workers_count_words(options: dict[str, object], tmp_path: Path) -> None:
@@ -51,7 +51,7 @@ def test_workers_count_words(options: dict[str, object], tmp_path: Path) -> None
 
 
 def test_command_names_the_missing_module(options: dict[str, object]) -> None:
-    ran = engine("chaos", "--dir", "chaos", "--seconds", "1", **options)
+    ran = engine("chaos", "--evidence", "chaos", "--seconds", "1", **options)
     assert ran.err.startswith("engine: This command needs the module ctypes, without which ")
 
 

@@ -174,7 +174,7 @@ def test_installed_kill_tests_need_no_compiler(installed: Path, tmp_path: Path) 
     assert (ran.code, "already imported" in ran.out) == (0, False), ran.out
     assert run(["engine", "chaos", "--", "engine", "kv", "get", "none"], **options).code == 1
     if platform.libc_ver()[0] == "glibc":
-        flags = "--dir", "run", "--replicas", "3", "--only", "power-loss", "--seconds", "1"
+        flags = "--evidence", "run", "--replicas", "3", "--only", "power-loss", "--seconds", "1"
         ran = run(["engine", "chaos", *flags, "--patience", "6"], **options)
         assert ran.code in (0, 5), ran  # a busy machine does too little for a verdict
         assert "power-loss" in ran.out

@@ -32,7 +32,9 @@ def plan(folder, *kinds, seconds=0.1):
 
 @pytest.mark.parametrize("seed", ci_or_full([1], range(1, 21)))
 def test_correct_class_passes_and_its_history_is_linearizable(tmp_path, seed):
-    code, report = chaos(tmp_path, "Bank", "--seed", str(seed), "--seconds", "4", "--dir", "run")
+    code, report = chaos(
+        tmp_path, "Bank", "--seed", str(seed), "--seconds", "4", "--evidence", "run"
+    )
     assert (code, report["verdict"], report["warnings"]) == (0, "ok", []), report
     assert report["faults"]["snapshot"]
     assert report["calls"].keys() == {"deposit", "withdraw", "reward", "tags"}
@@ -78,7 +80,7 @@ def test_repeated_command_or_stale_query_is_found(tmp_path, switch, kinds):
 
 def test_class_attribute_is_blamed_and_no_answer(tmp_path):
     model = f"{CLASSES}:WithClassAttribute"
-    flags = *plan(tmp_path, "lead"), "--patience", PATIENCE, "--dir", "run"
+    flags = *plan(tmp_path, "lead"), "--patience", PATIENCE, "--evidence", "run"
     ran = engine("chaos", model, *flags, cwd=tmp_path)
     assert (ran.code, "single object" in ran.out, "put " in ran.err) == (1, False, False)
     assert "put changes the class attribute WithClassAttribute.items" in ran.out

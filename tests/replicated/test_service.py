@@ -317,13 +317,13 @@ def test_snapshots_are_automatic_and_a_changed_class_needs_a_new_folder(tmp_path
             eventually(lambda: statuses_of(tmp_path / folder)[1].snapshot)
             return outputs
         finally:
-            assert shell(f"raft down --dir {folder}").code == 0
+            assert shell(f"raft down --cluster {folder}").code == 0
 
     app.write_text(source)
     assert serve("old", "raft call app:Counter add 5") == ["5\n"]
     doubling = "    @command\n    def double(self):\n        self.value *= 2\n\n    @query\n"
     app.write_text(source.replace("    @query\n", doubling, 1))
-    lines = "raft call app:Counter double", "raft call app:Counter get", "kv snapshot backup"
+    lines = "raft call app:Counter double", "raft call app:Counter get", "kv backup backup"
     assert serve("old", *lines)[1] == "10\n"
     changed = source.replace("+= amount\n", "+= amount * self.factor\n", 1)
     app.write_text(changed.replace("self.value = 0", "self.value, self.factor = 0, 100"))
@@ -375,7 +375,7 @@ def test_store_and_class_refuse_each_others_folder(tmp_path, box_folder):
                 with pytest.raises(RefusedError, match="this is a key/value store"):
                     request()
     finally:
-        assert engine("kv", "down", "--dir", str(tmp_path)).code == 0
+        assert engine("kv", "down", "--cluster", str(tmp_path)).code == 0
     with pytest.raises(RefusedError, match="holds a key/value store"):
         Replicas(examples.Counter, tmp_path).start()
 
@@ -428,4 +428,4 @@ def test_example_of_the_manual_prints_the_documented_output(tmp_path, monkeypatc
             assert len(lines) == shown.count("\n"), (line, lines)
             assert all(map(matches, lines, shown.splitlines())), (line, lines)
     finally:
-        engine("raft", "down", "--dir", "data")
+        engine("raft", "down", "--cluster", "data")

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from in_process import InProcess
 from store_checks import stopped_and_checked
-from support import WATCHDOG, engine, eventually
+from support import WATCHDOG, CommandResult, engine, eventually
 
 from engine.shards.controller import ShardController
 from engine.shards.deployments.local_store import (
@@ -59,7 +59,10 @@ class Commands:
     """Runs `engine shards …` for the store in this process."""
 
     def __init__(self, folder: str, capsys: pytest.CaptureFixture[str]) -> None:
-        self.folder, self.run = folder, InProcess(capsys, "shards", last=("--dir", folder))
+        self.folder, self._run = folder, InProcess(capsys, "shards")
+
+    def run(self, verb: str, *words: object) -> CommandResult:
+        return self._run(verb, *words, "--dir" if verb == "up" else "--cluster", self.folder)
 
     def json(self, *words: str) -> Any:
         """Run a command that succeeds, and return its JSON output."""

@@ -95,7 +95,7 @@ def test_quiet_watches_survive_an_upgrade(tmp_path: Path) -> None:
         quiet_watches(group.dir, tmp_path / "watch"),
         heavy_writes(group.dir),
     ):
-        for command in (("snapshot", str(tmp_path / "backup")), ("upgrade",)):
+        for command in (("backup", str(tmp_path / "backup")), ("upgrade",)):
             ran = engine("kv", *command, "--cluster", group.dir)
             assert ran.code == 0, ran.err
 

@@ -167,7 +167,7 @@ def test_group_joins_leaves_and_stops(grown_store: GrownStore, commands: Command
     assert {move["from"] for move in left["moves"]} == {group}
     commands.wait_until_settled()
     assert f"group {group}: owns 0 shards, serves 0, 0 keys" in commands.run("status").out
-    assert program.main(["kv", "down", "--dir", group_folder(commands.folder, group)]) == 0
+    assert program.main(["kv", "down", "--cluster", group_folder(commands.folder, group)]) == 0
     check_content(grown_store)
 
 

@@ -119,9 +119,9 @@ def test_group_serves_without_the_controller_and_the_first_group(folder: str) ->
         stop_cluster(folder)
         with Store(folder, timeout=WATCHDOG) as client:
             assert client.put(KEYS[0], "served") > 0
-        status = json.loads(engine("shards", "status", "--json", "--dir", folder).out)
+        status = json.loads(engine("shards", "status", "--json", "--cluster", folder).out)
         assert (status["controller_answers"], status["shards"][0]["owner"]) == (False, 2)
-        assert "The shard controller in" in engine("shards", "join", "--dir", folder).err
+        assert "The shard controller in" in engine("shards", "join", "--cluster", folder).err
     finally:
         start(Path(folder))
 
@@ -149,7 +149,7 @@ def test_replicas_are_replaced(folder: str, client: Store) -> None:
         ran = engine("kv", "member", "replace", "1", "--cluster", part)
         assert ran.code == 0, ran.err
     assert client.get(KEYS[0]).value == KEYS[0]
-    assert engine("shards", "join", "--replicas", "1", "--dir", folder).code == 0
+    assert engine("shards", "join", "--replicas", "1", "--cluster", folder).code == 0
     move_shard(folder, 0, 3)
     assert [client.get(key).value for key in KEYS] == KEYS
 

@@ -63,7 +63,7 @@ SUITES = {
     QUICK: Suite(
         "the quick tests of every part",
         """
-        bench/test_compare bench/test_verdicts cli/test_cli cli/test_keys_cli cli/test_old_spellings
+        bench/test_compare bench/test_verdicts cli/test_cli cli/test_keys_cli
         cli/test_plain_flags cli/test_suggestions kv/client_suite/test_coordination
         kv/processes/test_up.py labs/locks/test_lock_server labs/primary_backup/test_store_server
         labs/views/test_view_service mapreduce/processes/test_faults playground/

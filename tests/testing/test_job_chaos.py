@@ -75,7 +75,7 @@ def chaos(app, *arguments, code=0, plant="", as_json=True):
         "mr", "chaos", app, *defaults, *arguments, *["--json"] * as_json, code=plant + MAIN
     )
     assert done.code == code, done.out + done.err
-    if code == 1 and "--dir" not in arguments:
+    if code == 1 and "--evidence" not in arguments:
         (evidence,) = Path(os.environ["TMPDIR"]).glob("job.chaos-*")
         shutil.rmtree(evidence)
     return json.loads(done.out) if as_json else done.out
@@ -257,7 +257,7 @@ def test_advice_fits_the_fault(texts, job, cause, evidence, advice, wrong_advice
 def test_text_names_faults_first_key_and_cause(texts, tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONHASHSEED", "random")
     options = {"code": 1, "as_json": False, "plant": only_experiments("reorder", faults=True)}
-    out = chaos("OwnCounter", texts, "--seed", 1, "--dir", "run", **options)
+    out = chaos("OwnCounter", texts, "--seed", 1, "--evidence", "run", **options)
     assert " s  plan     coordinator killed " in out
     key, row = re.search(
         r"first at the key '(.*)' \(mr-out-0, row 1\):\n +control +(.*)", out
@@ -326,7 +326,7 @@ def test_workers_are_copies_with_the_hash_seed_of_mr_run(texts, monkeypatch):
     monkeypatch.setenv("PYTHONHASHSEED", "random")
     job = write_job("importer = os.getpid()", "(importer != os.getpid(), hash(line))")
     assert engine("mr", "run", job, texts, "--reducers", 1, "--out", "out").code == 0
-    check_passed(chaos(job, texts, "--no-experiments", "--reducers", 1, "--dir", "run"))
+    check_passed(chaos(job, texts, "--no-experiments", "--reducers", 1, "--evidence", "run"))
     output = Path("run/undisturbed/out/mr-out-0").read_text()
     assert output == Path("out/mr-out-0").read_text()
     assert output.lower().count("true") == 5
@@ -501,11 +501,11 @@ def test_input_that_changes_gives_no_verdict(texts, name):
     [
         (("wordcount", "-"), 2, "save them in a file"),
         (("wordcount", "texts", "--out", "kv://store/counts/"), 2, "leave out --out"),
-        (("wordcount", "texts", "--dir", "texts"), 6, "name a new folder"),
-        (("wordcount", "texts", "--dir", "texts/run"), 2, "inside the input"),
-        (("wordcount", "texts", "--dir", "texts/a.txt/run"), 2, "--evidence"),
-        (("wordcount", "texts", "--format", "xml", "--dir", "run"), 2, "--format xml"),
-        (("wordcount", "absent", "--dir", "run"), 3, "absent"),
+        (("wordcount", "texts", "--evidence", "texts"), 6, "name a new folder"),
+        (("wordcount", "texts", "--evidence", "texts/run"), 2, "inside the input"),
+        (("wordcount", "texts", "--evidence", "texts/a.txt/run"), 2, "--evidence"),
+        (("wordcount", "texts", "--format", "xml", "--evidence", "run"), 2, "--format xml"),
+        (("wordcount", "absent", "--evidence", "run"), 3, "absent"),
         (("Fragile", "texts"), 70, "ValueError: that is the question"),
     ],
 )
@@ -535,7 +535,7 @@ def test_end_of_the_command_leaves_no_paused_process(texts, tmp_path, number):
         except psutil.NoSuchProcess:
             return False
 
-    flags = ["--dir", "run"] if number == signal.SIGKILL else []  # its folder stays
+    flags = ["--evidence", "run"] if number == signal.SIGKILL else []  # its folder stays
     with programs(tmp_path) as start:
         command = start("mr", "chaos", f"{JOBS}:Count", texts, *flags, code=plant)
         until(lambda: any(map(is_paused, command.family())), description="a paused coordinator")

@@ -128,7 +128,7 @@ def test_search_stays_within_the_available_memory(tmp_path: Path) -> None:
     [
         ("engine.verify.history.read_history", "verify history.jsonl --model register"),
         ("engine.verify.trace_checker.check_traces", "verify --trace history.jsonl"),
-        ("engine.testing.chaos.runner.ChaosRun", "chaos --dir run"),
+        ("engine.testing.chaos.runner.ChaosRun", "chaos --evidence run"),
     ],
 )
 def test_crash_has_not_the_exit_code_of_a_verdict(

@@ -149,8 +149,8 @@ def test_every_replica_forwards_redis_commands_to_the_leader(cluster: Cluster) -
 def test_backup_is_replaced_and_restored_on_hosts(cluster: Cluster, tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     backup.write_text("an older backup")
-    assert engine("kv", "snapshot", str(backup), "--cluster", cluster.folder).code == 6
-    cluster.kv("snapshot", str(backup), "--force")
+    assert engine("kv", "backup", str(backup), "--cluster", cluster.folder).code == 6
+    cluster.kv("backup", str(backup), "--force")
     assert list(tmp_path.iterdir()) == [backup]
     with Cluster(tmp_path) as restored:
         hosts = f"{free_address()},{free_address()}"
@@ -168,7 +168,7 @@ def test_backup_is_replaced_and_restored_on_hosts(cluster: Cluster, tmp_path: Pa
 def test_backup_is_restored_to_a_data_directory_on_another_disk(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster.kv("snapshot", backup := str(tmp_path / "backup"))
+    cluster.kv("backup", backup := str(tmp_path / "backup"))
     file = restore_for_hosts(backup, str(tmp_path / "cluster"), parse_hosts(free_address()))
     file = read_host_folder(folder := host_folders(file)[1])
     replica = host_replica(file)

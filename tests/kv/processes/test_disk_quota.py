@@ -165,7 +165,7 @@ def test_store_that_has_filled_its_disk_is_emptied(
     quotas(folder, "1G")
     fill_disk(folder)
     assert "the data may fill the disk" in logs(folder)
-    succeed(verb, "down", "--dir", folder)
+    succeed(verb, "down", "--cluster", folder)
     succeed(*up)
     with Store(folder, timeout=WATCHDOG) as store:
         assert store.get("config").value == b"1"

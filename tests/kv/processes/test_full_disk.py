@@ -121,7 +121,7 @@ def test_store_on_a_full_disk_starts_and_serves_reads_and_backups(
     with Store(folder, timeout=WATCHDOG) as store, Store(folder, timeout=2) as hasty:
         store.put("config", "1")
         until_refused(disk, lambda: hasty.put("blob", VALUE))
-    succeed(verb, "down", "--dir", folder)
+    succeed(verb, "down", "--cluster", folder)
     take_free_space(disk)
     succeed(*up)
     with Store(folder, timeout=WATCHDOG) as store, Store(folder, timeout=2) as hasty:
@@ -145,7 +145,7 @@ def test_store_starts_although_the_disk_of_its_sockets_filled_while_it_was_down(
     succeed(*up, env=environment)
     succeed("kv", "put", "config", "1", "--cluster", folder, *PATIENT)
     for _ in range(2):
-        succeed("kv", "down", "--dir", folder)
+        succeed("kv", "down", "--cluster", folder)
         take_free_space(disk)
         succeed(*up, env=environment)
         with Store(folder, timeout=WATCHDOG) as store:

@@ -114,8 +114,8 @@ def test_survivor_begins_a_group_that_old_members_cannot_reach(tmp_path: Path) -
 
         address = replicas.socket("b", "peers")  # of an old member
         replicas.start("d", "--listen", address)
-        add = ("--add", f"{replicas.ids['d']}={address}", "--cluster", str(tmp_path / "a"))
-        assert engine("raft", "members", *add).code == 0
+        add = (f"{replicas.ids['d']}={address}", "--cluster", str(tmp_path / "a"))
+        assert engine("raft", "member", "add", *add).code == 0
         voters = {replicas.status("a").member, replicas.ids["d"]}
         eventually(lambda: replicas.voters("a") == voters, description="the second voter")
 
@@ -136,7 +136,7 @@ def test_up_continues_with_the_replica_that_is_left(tmp_path: Path) -> None:
             revision = store.put("greeting", "hello")
         cluster = resolve_cluster(folder, None)
         eventually(lambda: [one.commands for one in cluster.statuses().values()] == [revision] * 3)
-        assert engine("kv", "down", "--dir", folder).code == 0
+        assert engine("kv", "down", "--cluster", folder).code == 0
         shutil.rmtree(tmp_path / "store/1")
         shutil.rmtree(tmp_path / "store/3/log")
         ran = engine("kv", "up", "--dir", folder, "--detach", FORCE)

@@ -229,7 +229,7 @@ def test_the_folder_is_moved_and_removed_while_it_is_up(tmp_path: Path, kv: InPr
         place = tmp_path / "there"
         os.rename(made.dir, place)
         made.dir = str(place)
-        ran = kv("snapshot", str(tmp_path / "backup"), "--cluster", made.dir)
+        ran = kv("backup", str(tmp_path / "backup"), "--cluster", made.dir)
         assert ran.code == 0, "the leader creates a file in its folder"
         shutil.rmtree(load_cluster(made.dir)[0].sockets)  # so that a restart has to create it again
         supervisor = made.supervisor
@@ -238,7 +238,7 @@ def test_the_folder_is_moved_and_removed_while_it_is_up(tmp_path: Path, kv: InPr
         eventually(
             lambda: is_listening(load_cluster(made.dir)[0]), description="the replica to be back"
         )
-        assert kv("down", "--dir", made.dir) == (0, "", "")
+        assert kv("down", "--cluster", made.dir) == (0, "", "")
         assert supervisor.wait() == 0, supervisor.stderr()
         made.up()
         assert value_of(made.dir, "k") == b"v"
@@ -277,7 +277,7 @@ def test_modules_in_the_current_folder_are_not_imported(tmp_path: Path) -> None:
         ran = run([*command, "up", "--dir=s", "--replicas=1", "--detach", "--json"], cwd=tmp_path)
         assert ran.code == 0, ran
         assert json.loads(ran.out)["dir"] == str(tmp_path / "s")
-        assert run([*command, "down", "--dir", "s"], cwd=tmp_path).code == 0
+        assert run([*command, "down", "--cluster", "s"], cwd=tmp_path).code == 0
 
 
 # --- disks, and replicas that do not start --------------------------------------------------------

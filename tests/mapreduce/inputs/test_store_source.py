@@ -26,7 +26,7 @@ def plain_store(folder: Path):
         assert ran.code == 0, ran.err
         yield str(folder)
     finally:
-        engine("kv", "down", "--dir", str(folder))
+        engine("kv", "down", "--cluster", str(folder))
 
 
 @pytest.fixture(scope="module", params=["plain", "sharded"])

@@ -257,7 +257,7 @@ def test_leadership_is_handed_over(folder: Path) -> None:
     ):
         for _ in range(3):
             name, before = group.others(group.fix_leader())[0], len(load.unknown)
-            assert admin_command(group, "lead", str(group.ids[name])) == (0, "", "")
+            assert admin_command(group, "member", "lead", str(group.ids[name])) == (0, "", "")
             eventually(lambda name=name: group.await_leader() == name, f"{name} to lead")
             load.await_more(20)
             assert len(load.unknown) <= before + 2, "each client may lose one outcome"

@@ -31,15 +31,16 @@ pytestmark = pytest.mark.processes
 
 def remove(group: RaftGroup, *numbers: int) -> None:
     """Remove members, and wait until they are gone."""
-    change_members(group, "members", *[f"--remove={number}" for number in numbers])
+    change_members(group, "member", "remove", *map(str, numbers))
     eventually(lambda: (roles := member_roles(group)) and not roles.keys() & numbers, "removal")
 
 
-def add(group: RaftGroup, name: str, *more: str) -> None:
-    """Add a voter, and wait until it votes."""
+def add(group: RaftGroup, name: str, *, replacing: int = 0) -> None:
+    """Add a voter, perhaps in place of another member, and wait until it votes."""
     group.fix_leader(group.others(name))
     address = f"{group.ids[name]}={group.cluster.address(name)}"
-    change_members(group, "members", "--add", address, *more)
+    words = ("replace", str(replacing)) if replacing else ("add",)
+    change_members(group, "member", *words, address)
     eventually(lambda: member_roles(group).get(group.ids[name]) == "voter", f"{name} to vote")
 
 
@@ -117,7 +118,7 @@ def test_replaced_member(folder: Path) -> None:
         group.founders = ["n0", "n1", "n2"]
         group.start("n0")
         group.await_leader()
-        add(group, "n2", "--remove", str(old))
+        add(group, "n2", replacing=old)
         eventually(lambda: set(member_roles(group)) == set(group.ids.values()), "the new three")
         group.kill("n0")
         group.await_leader(["n1", "n2"])

@@ -119,7 +119,7 @@ def test_restored_store_has_everything(store: str, tmp_path: Path) -> None:
             client.put(f"k{number}", "v" * number, lease=lease.id if number % 2 else 0)
         last = max(client.put(f"k{number}", "v" * number) for number in (0, 2, 4, 6, 8))
         before, before_limits = [*client.range()], client.run(operations.limits())
-    ran = engine("shards", "backup", str(path), "--dir", store)
+    ran = engine("shards", "backup", str(path), "--cluster", store)
     assert ran == (0, f"{SHARDS} shards, {path.stat().st_size} bytes\n", "")
     ran = engine(
         "shards", "restore", str(path), "--dir", str(folder), "--groups", "3", "--replicas", "1"
@@ -158,18 +158,18 @@ def test_backups_of_groups_and_stores_are_not_confused(
     new = tmp_path / "new"
     for folder in (store, f"{store}/shards/2"):
         with_hint = "with `engine shards backup`"
-        check_error(6, with_hint, "kv", "snapshot", tmp_path / "f", "--cluster", folder)
+        check_error(6, with_hint, "kv", "backup", tmp_path / "f", "--cluster", folder)
     check_error(6, "with `engine shards restore`", "kv", "restore", backup, "--dir", new)
     controller = f"{store}/shards/controllers"
-    assert engine("kv", "snapshot", str(tmp_path / "plain"), "--cluster", controller).code == 0
+    assert engine("kv", "backup", str(tmp_path / "plain"), "--cluster", controller).code == 0
     plain = tmp_path / "plain"
     check_error(6, "with `engine kv restore`", "shards", "restore", plain, "--dir", new)
-    check_error(6, "name a new file", "shards", "backup", backup, "--dir", store)
+    check_error(6, "name a new file", "shards", "backup", backup, "--cluster", store)
     check_error(6, "name a new folder", "shards", "restore", backup, "--dir", store)
-    check_error(2, "cannot be created", "shards", "backup", tmp_path / "no/f", "--dir", store)
+    check_error(2, "cannot be created", "shards", "backup", tmp_path / "no/f", "--cluster", store)
     file = tmp_path / "f"
-    check_error(3, "has no store", "shards", "backup", file, "--dir", tmp_path)
-    check_error(6, "with `engine kv backup`", "shards", "backup", file, "--dir", controller)
+    check_error(3, "has no store", "shards", "backup", file, "--cluster", tmp_path)
+    check_error(6, "with `engine kv backup`", "shards", "backup", file, "--cluster", controller)
     assert sorted(os.listdir(tmp_path)) == ["plain"]
 
 
@@ -202,7 +202,7 @@ def test_interrupted_restore_cannot_be_started(
     with pytest.raises(KeyboardInterrupt):
         restore(str(backup), str(folder), replica_count=1)
     check_error(4, "a restore was interrupted", "shards", "up", "--detach", "--dir", folder)
-    check_error(3, "has no store", "shards", "down", "--dir", folder)
+    check_error(3, "has no store", "shards", "down", "--cluster", folder)
     for group in (folder / "shards").iterdir():
         assert supervisor_pid(str(group)) == 0
 

@@ -110,7 +110,7 @@ def test_old_copy_and_damaged_logs_count_as_lost(
         for path in (controllers / "2/log").iterdir():
             path.write_bytes(b"\xff" * 4096)
 
-        ran = engine("shards", "rebuild-controller", "--dir", folder)
+        ran = engine("shards", "rebuild-controller", "--cluster", folder)
         assert ran.code == 0, ran
         assert ran.out.endswith(f"engine shards up --dir {folder}\n")
         assert not any(is_running(str(path)) for path in (root, root / "shards/2", controllers))

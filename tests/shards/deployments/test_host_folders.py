@@ -112,11 +112,11 @@ def test_flag_that_does_not_fit_a_host_is_refused(
     assert message in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("command", ["shards up", "shards down", "kv up"])
+@pytest.mark.parametrize("command", ["shards up --dir", "shards down --cluster", "kv up --dir"])
 def test_command_for_a_local_store_starts_nothing(
     cluster: ClusterFile, capsys: pytest.CaptureFixture[str], command: str
 ) -> None:
-    assert program.run([*command.split(), "--dir", cluster.folder]) == 6
+    assert program.run([*command.split(), cluster.folder]) == 6
     assert "belongs to a store on several hosts" in capsys.readouterr().err
     assert not Path(cluster.folder, "shards").exists()
 

@@ -77,7 +77,7 @@ def test_interrupted_first_start_is_continued(hosts: ShardedHosts) -> None:
 
 
 def test_upgrade_restarts_the_controller_and_each_group_in_place(hosts: ShardedHosts) -> None:
-    ran = engine("shards", "upgrade", "--dir", hosts.folder, "--json")
+    ran = engine("shards", "upgrade", "--cluster", hosts.folder, "--json")
     restarted = [(one["group"], one["pid"]) for one in json.loads(ran.out)["replicas"]]
     pids = [hosts.announced(number)["replicas"][0]["pid"] for number in (3, 1, 2)]
     assert restarted == list(zip(("controller", "group 1", "group 2"), pids, strict=True))

@@ -143,7 +143,7 @@ def test_operator_sees_all_parts(hosts: ShardedHosts) -> None:
         (("member", "add", "db4"), 2, "--group N"),
         (("member", "remove", "4", "--group", "1"), 2, "Group 1 does not have replica 4 of"),
         (("status", "--group", "3"), 3, "the groups are 1, 2"),
-        (("snapshot", str(hosts.root / "file")), 6, "`engine shards backup`"),
+        (("backup", str(hosts.root / "file")), 6, "`engine shards backup`"),
     ):
         ran = hosts.run("kv", *words)
         assert (ran.code, text in ran.err) == (code, True), ran
@@ -153,7 +153,7 @@ def test_operator_sees_all_parts(hosts: ShardedHosts) -> None:
 def test_upgrade_restarts_all_parts_under_load(hosts: ShardedHosts) -> None:
     before = statuses(hosts)
     with appending(hosts, "upgrade"):
-        ran = engine("shards", "upgrade", "--dir", hosts.folder, "--json")
+        ran = engine("shards", "upgrade", "--cluster", hosts.folder, "--json")
     assert ran.code == 0, ran
     groups = [one["group"] for one in json.loads(ran.out)["replicas"]]
     assert groups == ["controller"] * 3 + ["group 1"] * 3 + ["group 2"] * 3

@@ -67,7 +67,7 @@ def stores(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
     folders = [tmp_path_factory.mktemp("folders") / "store" for _ in range(2)]
     for folder in folders:
         with sharded_store(folder, *FLAGS):
-            assert engine("shards", "status", "--wait", "--dir", str(folder)).code == 0
+            assert engine("shards", "status", "--wait", "--cluster", str(folder)).code == 0
             write_keys(folder)
     return folders
 

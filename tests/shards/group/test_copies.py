@@ -58,7 +58,7 @@ def test_copy_is_refused(store: Path, tmp_path: Path) -> None:
             "with the original: copy the whole store with `engine shards backup` and `engine "
             "shards restore`.\n"
         )
-    assert engine("shards", "down", "--dir", str(whole)).code == 3, "nothing was started"
+    assert engine("shards", "down", "--cluster", str(whole)).code == 3, "nothing was started"
 
 
 def test_moved_store_continues(store: Path, tmp_path: Path) -> None:

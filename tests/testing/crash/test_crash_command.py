@@ -242,7 +242,7 @@ def test_sample_follows_its_seed_and_has_the_rare_operation():
 
 def test_replay_leaves_the_state_and_overwrites_nothing():
     program = f"{RENAME}; echo saved"
-    [finding] = crash(program, OLD_OR_NEW, "--out", "kept")["findings"]
+    [finding] = crash(program, OLD_OR_NEW, "--evidence", "kept")["findings"]
     number = finding["states"][0]
     reports = [crash(program, OLD_OR_NEW, "--replay", number) for _ in range(2)]
     assert [report["verdict"] for report in reports] == ["failed"] * 2
@@ -332,7 +332,7 @@ def test_names_and_output_cannot_control_the_terminal():
         ("--dir data --dir . -- true", "Only one --dir"),
         ("--dir data --ignore x --check true -- true", "only without a check"),
         ("--dir data --html data/f -- true", "is not the page"),
-        ("--dir data --out data/x -- true", "outside of it"),
+        ("--dir data --evidence data/x -- true", "outside of it"),
         ("--dir data --replay 9 -- touch data/x", "from 1 to 2"),
     ],
 )

@@ -20,7 +20,7 @@ WHOLE_LINES = 'test -z "$(tail -c 1 data/f | tr "\\0" 0)"'
 @pytest.mark.parametrize("flags", ["0", "os.O_SYNC"])
 def test_kill_cuts_a_write_at_a_page_boundary(flags):
     program = append(20_000, flags)
-    [finding] = crash(program, WHOLE_LINES, "--out", "kept")["findings"]
+    [finding] = crash(program, WHOLE_LINES, "--evidence", "kept")["findings"]
     assert (finding["cause"], finding["crash"]["kind"]) == ("interrupted-write", "kill")
     assert Path(finding["kept"], "f").read_text() == "old\n".ljust(3 * 4096, "x")
     assert not Path(f"{finding['kept']}.stdout").exists()
@@ -37,7 +37,7 @@ def test_cut_write_leaves_the_old_data_behind_it(data):
     (data / "f").write_text("o" * 9000)
     program = python("import os; os.pwrite(os.open('data/f', os.O_RDWR), b'n' * 200, 4000)")
     check = python_check("assert open('data/f').read().count('n') in (0, 200)")
-    [finding] = crash(program, check, "--only=kill", "--out", "kept")["findings"]
+    [finding] = crash(program, check, "--only=kill", "--evidence", "kept")["findings"]
     assert Path(finding["kept"], "f").read_text() == ("o" * 4000 + "n" * 96).ljust(9000, "o")
 
 

@@ -228,7 +228,7 @@ def test_command_replays_a_seed() -> None:
         (("sim", "locks", "--seeds", "20"), 0, "20 seeds, 0 with a problem"),
         (("sim", "locks", "--seeds", "5", "--beyond", "partition"), 1, "is not linearizable"),
         (("sim", "views", "--seeds", "5", "--beyond", "amnesia"), 1, "at the same time"),
-        (("sim", "backup", "--seed", "1", "--beyond", "both_die"), 1, "wait for ever"),
+        (("sim", "pb", "--seed", "1", "--beyond", "both_die"), 1, "wait for ever"),
         (("sim", "views", "--help"), 0, "amnesia"),
         (("sim", "--help"), 0, "NAME"),
         (("sim",), 2, "NAME"),

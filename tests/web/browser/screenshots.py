@@ -129,7 +129,7 @@ def violation(stage: Stage) -> None:
     """Kill a Redis that keeps no log, and so loses acknowledged writes."""
     server = [require_program("redis-server"), "--bind", "127.0.0.1"]
     server += ["--port", "{port}", "--dir", "{dir}"]
-    flags = ("--server", "--only", "kill", "--seed", 1, "--dir", "run")
+    flags = ("--server", "--only", "kill", "--seed", 1, "--evidence", "run")
     stage.show("chaos", *flags, "--", *server, page="run/history.html", code=1)
     stage.tab.run("document.querySelector('#key-0 a').click(); scrollTo(0, 0)")
 

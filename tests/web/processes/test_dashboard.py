@@ -69,7 +69,7 @@ class MetricsServer:
 
 @pytest.fixture
 def serve(tmp_path: Path) -> Iterator[Callable[..., MetricsServer]]:
-    """Return a function that starts a server: `serve("page", "--cluster", DIR)`."""
+    """Return a function that starts a server: `serve("dashboard", "--cluster", DIR)`."""
     with programs(tmp_path) as start:
         yield lambda verb, *words: MetricsServer(start("kv", verb, "--json", *words))
 
@@ -160,7 +160,7 @@ def test_metrics_and_data_of_a_sharded_store(
         assert names <= names_in(text)
         for series in ('up{group="2"', 'up{group="controller"', 'shards{group="1"'):
             assert f'engine_kv_{series},replica="1"}} ' in text
-        page = serve("page", "--cluster", folder)
+        page = serve("dashboard", "--cluster", folder)
         sentences = ["2 groups serve all 4 shards."]
         eventually(lambda: page.status()["sentences"] == sentences, description="all shards")
         state = page.good_status()
@@ -171,10 +171,10 @@ def test_metrics_and_data_of_a_sharded_store(
         for group in (2, 1):
             admin = load_cluster(group_folder(folder, group))[0].admin
             by_endpoints += ["--group", f"{group}={admin}"]
-        remote = serve("page", *by_endpoints)
+        remote = serve("dashboard", *by_endpoints)
         eventually(lambda: remote.status()["sentences"] == sentences, description="all shards")
         remote.end()
-        assert engine("shards", "join", "--replicas", "1", "--dir", folder).code == 0
+        assert engine("shards", "join", "--replicas", "1", "--cluster", folder).code == 0
 
         def served() -> list[int]:
             state = page.status()
@@ -207,7 +207,7 @@ def test_replicas_on_other_hosts(tmp_path: Path, serve: Callable[..., MetricsSer
         admin = replica.announcement()["admin"]
         unused.bind(("127.0.0.3", 0))
         both = f"{admin},tcp://127.0.0.3:{unused.getsockname()[1]}"
-        page = serve("page", "--cluster", both, "--keys", keys.path("operator"))
+        page = serve("dashboard", "--cluster", both, "--keys", keys.path("operator"))
         sentences = ["The only voter reachable; replica 1 leads term 1; replica 2 does not answer."]
         rows = eventually(lambda: (now := page.status())["sentences"] == sentences and now)[
             "replicas"
@@ -253,7 +253,7 @@ def test_metrics_are_collected_on_request(
 
 
 def test_page(three: Cluster, serve: Callable[..., MetricsServer]) -> None:
-    served = serve("page", "--cluster", three.dir)
+    served = serve("dashboard", "--cluster", three.dir)
     assert "<title>store</title>" in served.get("/")
     assert "engine_kv_up{" in served.get("/metrics")
     status = served.good_status()
@@ -269,7 +269,7 @@ def test_slow_write_waiting_for_majority_is_shown(
     """The followers are stopped for a while, and the leader reports what the write waited for. All
     local users can open the dashboard, so keys are only shown with `--show-keys`."""
     without_keys, served = (
-        serve("page", "--cluster", three.dir, *more) for more in ((), ("--show-keys",))
+        serve("dashboard", "--cluster", three.dir, *more) for more in ((), ("--show-keys",))
     )
     make_slow_put(three, b"<b>slow</b> \xff\0" + b"x" * 100)
 
@@ -328,7 +328,7 @@ def test_slow_write_waiting_for_disk_is_shown(
 def test_dashboard_shows_restarted_replica(
     three: Cluster, serve: Callable[..., MetricsServer]
 ) -> None:
-    served = serve("page", "--cluster", three.dir)
+    served = serve("dashboard", "--cluster", three.dir)
     pid = three.kill(2)
 
     def is_restarted() -> bool:
@@ -344,7 +344,7 @@ def test_dashboard_reports_stopped_and_removed_cluster(
     tmp_path: Path, serve: Callable[..., MetricsServer]
 ) -> None:
     with cluster(tmp_path) as made:
-        served = serve("page", "--cluster", made.dir)
+        served = serve("dashboard", "--cluster", made.dir)
         served.good_status()
         made.down()
         eventually(lambda: "No replica answers" in served.status()["sentences"][0])
@@ -358,7 +358,7 @@ def test_dashboard_reports_stopped_and_removed_cluster(
         served.end()
 
 
-@pytest.mark.parametrize("verb", ["page", "metrics"])
+@pytest.mark.parametrize("verb", ["dashboard", "metrics"])
 def test_misuse(
     three: Cluster, serve: Callable[..., MetricsServer], tmp_path: Path, verb: str
 ) -> None:
