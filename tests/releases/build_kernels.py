@@ -1,4 +1,4 @@
-"""Replacement for the `setup.py` of an earlier release, which builds the kernels of its store in
+"""Replacement for the `setup.py` of the previous release, which builds the kernels of its store in
 little processor time. They are not optimized, and the release's Python modules run interpreted."""
 
 import gc
@@ -7,9 +7,9 @@ from pathlib import Path
 from Cython.Build import cythonize
 from setuptools import Extension, setup
 
-UNUSED_KERNELS = """corpus count_merge counts fields frequencies groups histories history_parser
-html_tags linear linearizability lines load ngrams parquet_pages record_sort row_groups shuffle
-small_files tar_headers text_generator tokens words"""
+UNUSED_KERNELS = """bzip2_bits count_merge fields frequencies histories history_parser html_tags
+linearizability lines load ngrams parquet_pages record_sort row_groups shuffle small_files
+tar_headers text_generator tokens wikitext words"""
 """Kernels of jobs, benchmarks and the checker, which are half of a release's build."""
 SUPPORT = "engine.kernels.cython_support"
 """Shared module for the code that Cython would otherwise copy into each kernel."""

@@ -1,4 +1,4 @@
-"""Earlier releases, built from the history of the repository with only what the store needs."""
+"""The previous release, built from the history of the repository with only what the store needs."""
 
 from __future__ import annotations
 
@@ -14,30 +14,33 @@ import pytest
 from support import CACHE, IN_CI, run
 
 ROOT = Path(__file__).parents[2]
+PREVIOUS, PREVIOUS_COMMIT = "0.5", "38229807"
 RELEASES = {"0.1": "e89d710", "0.2": "bbe4c5b", "0.3": "7ed29e8f", "0.4": "7e1d25fd"}
-"""Only the soak builds 0.1. `tests/test_kv_stored_formats.py` opens its data without a build."""
 SETUP = Path(__file__).with_name("build_kernels.py")
 
 
 def commit_of(version: str) -> str:
-    """Return the commit of a release. If it is missing, the test is skipped, or fails in CI."""
-    commit = RELEASES[version]
-    if run(["git", "cat-file", "-e", commit], cwd=ROOT).code:
-        (pytest.fail if IN_CI else pytest.skip)(f"the history lacks {commit}: use a full clone")
-    return commit
+    return RELEASES[version]
 
 
-def built_release(version: str) -> Path:
-    """Return the source tree of a release with its kernels, which is built at first use."""
-    commit = RELEASES[version]
-    recipe = commit, SETUP.read_text(), metadata.version("cython"), sys.version
+def previous_commit() -> str:
+    """Return the commit of the release. If it is missing, the test is skipped, or fails in CI."""
+    if run(["git", "cat-file", "-e", PREVIOUS_COMMIT], cwd=ROOT).code:
+        fail = pytest.fail if IN_CI else pytest.skip
+        fail(f"the history lacks {PREVIOUS_COMMIT}: use a full clone")
+    return PREVIOUS_COMMIT
+
+
+def built_release() -> Path:
+    """Return the source tree of the release with its kernels, which is built at first use."""
+    recipe = PREVIOUS_COMMIT, SETUP.read_text(), metadata.version("cython"), sys.version
     digest = hashlib.sha256(repr(recipe).encode()).hexdigest()[:16]
-    folder = CACHE / "releases" / f"{version}-{digest}"
+    folder = CACHE / "releases" / f"{PREVIOUS}-{digest}"
     folder.parent.mkdir(parents=True, exist_ok=True)
-    with open(folder.parent / f"{version}.lock", "w") as lock:
+    with open(folder.parent / f"{PREVIOUS}.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (folder / "built").exists():
-            _build(commit_of(version), folder)
+            _build(previous_commit(), folder)
     return folder
 
 

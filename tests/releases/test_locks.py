@@ -1,4 +1,4 @@
-"""A lock that clients of an earlier release and of this one take in turn."""
+"""A lock that clients of the previous release and of this one take in turn."""
 
 from __future__ import annotations
 
@@ -8,17 +8,14 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from harness import programs
 from kv.running_cluster import cluster
-from releases.builds import RELEASES
 from store_checks import stores_checked  # noqa: F401
-from support import WATCHDOG, eventually, in_soak
+from support import WATCHDOG, eventually
 
 from engine.kv.client import Store
 from engine.kv.locks.fenced import FencedLock, NotAcquired
 
 
-@pytest.mark.parametrize("version", [pytest.param("0.1", marks=in_soak), *list(RELEASES)[1:]])
-def test_releases_hold_a_lock_in_turn_with_rising_tokens(installation, tmp_path, version):
-    installation.install(version)
+def test_releases_hold_a_lock_in_turn_with_rising_tokens(installation, tmp_path):
     (tmp_path / "lock").mkdir()
     os.mkfifo(end := tmp_path / "end")
     with (

@@ -1,5 +1,4 @@
-"""Stores, classes, host folders and backups that releases 0.2 and 0.3 have made, and rolling
-upgrades from them. `tests/test_kv_stored_formats.py` has a store and a backup of 0.1."""
+"""Rolling upgrades from the previous release, under the load of clients of both releases."""
 
 from __future__ import annotations
 
@@ -14,36 +13,20 @@ from pathlib import Path
 import pytest
 from harness import programs
 from kv.running_cluster import cluster, make_leader
-from raw_redis_client import RawRedisClient
+from releases.builds import PREVIOUS
 from releases.installation import CURRENT
 from service_manager import free_ports
 from shards.running_hosts import ShardedHosts
 from shards.running_store import sharded_store
-from store_checks import statuses_of, stopped_and_checked
+from store_checks import statuses_of
 from support import WATCHDOG, ci_or_full, engine, eventually, in_soak
 
 from engine import __version__
 from engine.kv.client.store import Store
-from engine.kv.format_level import CURRENT_LEVEL, FORMAT_LEVEL
 
 KEYS = {f"key {number}".encode(): f"value {number}".encode() for number in range(100)}
-REPORTED_VERSIONS = {"0.2": "0.1.0", "0.3": "0.3.0", "0.4": "0.4.0"}
+DAY = 86_400
 HASH = {f"field {number}".encode(): b"value" for number in range(100)}
-CLASS = """
-from engine.replicated import command, query
-
-class Tally:
-    def __init__(self):
-        self.words = {}
-
-    @command
-    def add(self, word):
-        self.words.setdefault(word[0], set()).add(word)
-
-    @query
-    def all(self):
-        return sorted(word for words in self.words.values() for word in words)
-"""
 OLD_CLIENT = """
 import os, select, sys
 from engine.kv.client import Store
@@ -52,6 +35,7 @@ with Store(sys.argv[1], timeout=None) as store, store.watch("end") as end:
     count = 0
     while not count or not os.path.exists("end"):
         store.append("old client", f"{count},")
+        store.put(f"expiring/old {count}", "v", ttl=86_400)
         count += 1
         select.select([], [], [], 0.02)  # limits the rate
     print(count, next(end).value.decode())
@@ -64,16 +48,12 @@ def succeed(*arguments):
     return ran.out
 
 
-def fill(store_folder, release="0.2"):
-    """Write `KEYS`, a key with a lease and from 0.3 on `HASH`, and return the lease."""
-    if release != "0.2":
-        members = [[field.decode(), value.decode()] for field, value in HASH.items()]
-        Path("hash.jsonl").write_text(
-            json.dumps({"key": "hash", "kind": "hash", "members": members})
-        )
-        eventually(
-            lambda: engine("kv", "import", "hash.jsonl", "--cluster", store_folder).code == 0
-        )
+def fill(store_folder):
+    """Write `KEYS`, `HASH` and a key with a lease, and return the lease."""
+    members = [[field.decode(), value.decode()] for field, value in HASH.items()]
+    Path("hash.jsonl").write_text(json.dumps({"key": "hash", "kind": "hash", "members": members}))
+    # The previous release refuses a hash until its new group has reached the format level.
+    eventually(lambda: engine("kv", "import", "hash.jsonl", "--cluster", store_folder).code == 0)
     with Store(store_folder, timeout=WATCHDOG) as store:
         for key, value in KEYS.items():
             store.put(key, value)
@@ -82,11 +62,11 @@ def fill(store_folder, release="0.2"):
         return lease
 
 
-def assert_whole(store_folder, lease, release="0.2"):
+def assert_whole(store_folder, lease):
     with Store(store_folder, timeout=WATCHDOG) as store:
         assert {row.key: row.value for row in store.prefix("key ")} == KEYS
         assert store.get("leased").lease == lease
-        assert store.members("hash") == (None if release == "0.2" else HASH)
+        assert store.members("hash") == HASH
     succeed("kv", "lease", "revoke", lease, "--cluster", store_folder)
     assert engine("kv", "get", "leased", "--cluster", store_folder).code == 3
 
@@ -97,9 +77,9 @@ def numbers(count):
 
 @contextmanager
 def load(store_folder, tmp_path):
-    """Append numbers during the block, with clients of both releases; the earlier one must be
-    installed when it begins. Afterwards each number must be there once, and an old client's watch
-    still work."""
+    """Append numbers and put keys with a ttl during the block, with clients of both releases; the
+    previous one must be installed when it begins. Afterwards each number must be there once, each
+    key must have its ttl, and the old client's watch must still work."""
     done, keys = threading.Event(), [f"log {number}" for number in range(8)]
 
     def append():
@@ -107,6 +87,7 @@ def load(store_folder, tmp_path):
         while not done.wait(ci_or_full(0.2, 0.05)):
             for key in keys:
                 store.append(key, f"{count},")
+            store.put(f"expiring/new {count}", "v", ttl=DAY)
             count += 1
         return count
 
@@ -123,36 +104,38 @@ def load(store_folder, tmp_path):
             yield
         finally:
             done.set()
-        expected = numbers(writer.result())  # waits until the writer has finished its last round
-        assert {store.get(key).value for key in keys} == {expected}
+        rounds = writer.result()
+        assert {store.get(key).value for key in keys} == {numbers(rounds)}
         store.put("end", "seen")
         (tmp_path / "end").touch()
         count, event = old_client.succeed().stdout().split()
         assert (store.get("old client").value, event) == (numbers(int(count)), "seen")
+        remaining = {lease.id: lease.remaining for lease in store.leases()}
+        ttls = [remaining[row.lease] for row in store.prefix("expiring/")]
+        assert len(ttls) == rounds + int(count)
+        assert DAY - 10 * WATCHDOG < min(ttls) <= max(ttls) <= DAY
 
 
-def upgrade(installation, store_folder, replicas, release="0.2"):
+def upgrade(installation, store_folder, replicas):
     installation.install(CURRENT)
     upgraded = json.loads(succeed("kv", "upgrade", "--cluster", store_folder, "--json"))
     versions = [(one["previous_version"], one["version"]) for one in upgraded["replicas"]]
-    assert versions == [(REPORTED_VERSIONS[release], __version__)] * replicas
+    assert versions == [(f"{PREVIOUS}.0", __version__)] * replicas
 
 
-@pytest.mark.parametrize("release", REPORTED_VERSIONS)
-def test_plain_store_and_its_backup(installation, release, tmp_path):
+def test_plain_store_can_be_upgraded_and_go_back(installation, tmp_path):
     with cluster(tmp_path) as group:
-        lease = fill(group.dir, release)
-        succeed("kv", "snapshot", "backup", "--cluster", group.dir)
+        lease = fill(group.dir)
         with load(group.dir, tmp_path):
-            upgrade(installation, group.dir, 3, release)
+            upgrade(installation, group.dir, 3)
+        for version in (PREVIOUS, CURRENT):
+            for command in ("status", "metrics"):
+                ran = installation.run(version, "kv", command, "--cluster", group.dir)
+                assert ran.code == 0, ran
         group.down()
+        installation.install(PREVIOUS)  # both releases have the same format level
         group.up()
-        assert_whole(group.dir, lease, release)
-    (tmp_path / "restored").mkdir()
-    size = f"--replicas={ci_or_full(1, 3)}"
-    succeed("kv", "restore", "backup", "--dir", "restored/store", size)
-    with cluster(tmp_path / "restored", size) as restored:
-        assert_whole(restored.dir, lease, release)
+        assert_whole(group.dir, lease)
 
 
 def test_host_folders(installation, tmp_path):
@@ -168,48 +151,17 @@ def test_host_folders(installation, tmp_path):
         assert_whole("prod/client", lease)
 
 
-@pytest.mark.parametrize("release", ["0.3", "0.4"])
-def test_class_and_its_backup(installation, tmp_path):
-    """The class has a snapshot, which the backup has caused, and a log after it."""
-    (tmp_path / "tally.py").write_text(CLASS)
-
-    def call(folder, *words):
-        return json.loads(
-            succeed("raft", "call", "tally.py:Tally", *words, "--cluster", folder, "--json")
-        )
-
-    def up(folder):
-        succeed("raft", "up", "tally.py:Tally", "--dir", folder, "--replicas=1", "--detach")
-
-    with stopped_and_checked(tmp_path / "class") as folder:
-        up(folder)
-        call(folder, "add", '"one"')
-        succeed("kv", "backup", "backup", "--cluster", folder)
-        saved = call(folder, "all")
-        call(folder, "add", '"other"')
-        logged = call(folder, "all")
-    assert "one" in str(saved)
-    assert "other" in str(logged)
-    installation.install(CURRENT)
-    succeed("kv", "restore", "backup", "--dir", "restored", "--replicas=1")
-    for name, expected in (("class", logged), ("restored", saved)):
-        with stopped_and_checked(tmp_path / name) as folder:
-            up(folder)
-            assert call(folder, "all")["result"] == expected["result"]
-
-
-@pytest.mark.parametrize("release", ["0.3"])
-def test_sharded_hosts_move_shards_while_releases_are_mixed(installation, release, tmp_path):
+def test_sharded_hosts_move_shards_while_releases_are_mixed(installation, tmp_path):
     """Kill each host in turn, and start it with the current release. After the first,
     the groups have leaders of different releases, and a shard moves in each direction."""
     with closing(ShardedHosts(tmp_path)) as hosts:
         hosts.init(3, "--groups=2")
         for number in (1, 2, 3):
             hosts.copy(number)
-            hosts.start(number, env=installation.environment(release))
+            hosts.start(number, env=installation.environment(PREVIOUS))
         hosts.wait_until_complete()
         client = f"{hosts.folder}/client"
-        lease = fill(client, release)
+        lease = fill(client)
         with load(client, tmp_path):
             for number in (1, 2, 3):
                 hosts.stop(number)
@@ -225,74 +177,19 @@ def test_sharded_hosts_move_shards_while_releases_are_mixed(installation, releas
                     move = "shards", "move", str(owners.index(source)), str(target), "--wait"
                     assert hosts.json(*move)["moves"]
         installation.install(CURRENT)
-        assert_whole(client, lease, release)
+        assert_whole(client, lease)
 
 
-@pytest.mark.parametrize(
-    ("release", "rolling", "replicas"),
-    [
-        ("0.2", True, 1),
-        pytest.param("0.2", True, 3, marks=in_soak),
-        pytest.param("0.2", False, 1, marks=in_soak),
-        ("0.3", False, 1),
-        ("0.4", False, 1),
-    ],
-)
-def test_sharded_store_and_its_backup(installation, release, tmp_path, rolling, replicas):
-    """The store has a group that has left, and shards that have moved."""
+@pytest.mark.parametrize("replicas", [1, pytest.param(3, marks=in_soak)])
+def test_sharded_store(installation, tmp_path, replicas):
+    """The store has a group that has left, and shards that have moved. After the upgrade, the old
+    supervisors start replicas of this release with their own arguments."""
     with sharded_store(tmp_path / "store", "--groups=3", f"--replicas={replicas}") as folder:
-        lease = fill(folder, release)
-        succeed("shards", "leave", 3, "--dir", folder)
-        succeed("shards", "backup", "backup", "--dir", folder)
-        if rolling:
-            with load(folder, tmp_path):
-                upgrade(installation, folder, 4 * replicas)
-                succeed("shards", "leave", 1, "--dir", folder, "--wait")
-        succeed("shards", "down", "--dir", folder)
-    installation.install(CURRENT)
-    with sharded_store(tmp_path / "store") as folder:
-        assert json.loads(succeed("shards", "join", "--dir", folder, "--wait", "--json"))
-        assert (tmp_path / "store" / "shards" / "4").is_dir()
-        succeed("shards", "status", "--dir", folder)
-        assert_whole(folder, lease, release)
-    refused = installation.run(ci_or_full("0.2", "0.1"), "kv", "serve", "--dir", f"{folder}/1")
-    assert refused.code != 0
-    assert f"{ci_or_full('has', 'is of')} version {CURRENT_LEVEL}" in refused.err
-    if replicas == 1:
-        succeed("shards", "restore", "backup", "--dir", "restored", "--groups=2", "--replicas=1")
-        with sharded_store(tmp_path / "restored") as restored:
-            assert_whole(restored, lease, release)
-
-
-def test_groups_of_different_releases_serve_together(installation, tmp_path):
-    """Shards move both ways, and the Redis port of each group reaches the keys of the other. A
-    shard with effects waits for the upgrade of its new group."""
-    flags = "--groups=2", "--replicas=1", "--redis=0"
-    with sharded_store(tmp_path / "store", *flags) as folder:
         lease = fill(folder)
-        installation.install(CURRENT)
-        groups = folder, f"{folder}/shards/2"
-        os.kill(statuses_of(groups[1])[1].pid, signal.SIGKILL)
-
-        def is_upgraded():
-            return any(
-                dict(one.figures).get(FORMAT_LEVEL) == CURRENT_LEVEL
-                for one in statuses_of(groups[1]).values()
-            )
-
-        eventually(is_upgraded)
-        for moved_to, group in zip((2, 1), groups, strict=True):
-            host, _, port = statuses_of(group)[1].redis.rpartition(":")
-            with RawRedisClient((host, int(port))) as client:
-                for key, value in KEYS.items():
-                    assert client.call("set", key, value) == b"+OK\r\n"
-                words = [word for number in range(200) for word in (f"{{a}}{number}", "v")]
-                assert client.call("mset", *words) == b"+OK\r\n"
-            for shard in (0, 15) if moved_to == 2 else (0,):
-                succeed("shards", "move", shard, moved_to, "--dir", folder, "--wait")
-        succeed("shards", "move", 15, 1, "--dir", folder)  # it has the keys of the MSET
-        succeed("kv", "lock", "name", "--cluster", folder, "--", "true")
+        succeed("shards", "leave", 3, "--cluster", folder)
+        with load(folder, tmp_path):
+            upgrade(installation, folder, 4 * replicas)
+            os.kill(statuses_of(f"{folder}/shards/2")[1].pid, signal.SIGKILL)
+            succeed("shards", "leave", 1, "--cluster", folder, "--wait")
+        assert json.loads(succeed("shards", "join", "--cluster", folder, "--wait", "--json"))
         assert_whole(folder, lease)
-        os.kill(statuses_of(groups[0])[1].pid, signal.SIGKILL)
-        succeed("shards", "move", 15, 1, "--dir", folder, "--wait")
-        assert succeed("kv", "get", "{a}199", "--cluster", folder) == "v\n"

@@ -126,7 +126,7 @@ SUITES = {
         cli/test_input_limits cli/test_standard_streams kv/processes/test_store_checks
         kv/client_suite/test_forks redis/processes/test_export mapreduce/outputs/test_store_sink
         bench/test_store benchmarks/test_store project/test_compiled_modules
-        project/test_minimal_python releases/test_format_level cli/test_kv_transfer
+        project/test_minimal_python cli/test_kv_transfer
         kv/processes/test_quarantine cli/test_chaos_server benchmarks/test_kernel_workloads
         cli/test_terminal cli/test_fault_reports
         """,
@@ -233,7 +233,7 @@ SUITES = {
         soak_slices=3,
     ),
     "releases": Suite(
-        "upgrades from earlier releases; needs the history", "releases/", "redis jobs"
+        "upgrades from the previous release; needs the history", "releases/", "redis jobs"
     ),
     "manuals": Suite(
         "the examples of all released manuals, with today's code; needs the history",
