@@ -12,15 +12,20 @@ def take_settings(
 ) -> dict[str, Any]:
     """Remove engine's settings, whose names are `known`, from `keywords`, and return them.
 
-    A keyword stays if the `__init_subclass__` of one of the other base classes, `mixins`, mentions
-    its name. Raises UsageError for a keyword that no base class can take.
+    Raises UsageError for a setting that the `__init_subclass__` of one of the other base classes,
+    `mixins`, names too, and for a keyword that no base class can take.
     """
-    methods = (getattr(vars(base).get("__init_subclass__"), "__func__", None) for base in mixins)
-    codes = [method.__code__ for method in methods if method is not None]
-    theirs = [name for code in codes for name in (*code.co_varnames, *code.co_consts)]
-    ours = [name for name in keywords if name in known and name not in theirs]
-    settings = {name: keywords.pop(name) for name in ours}
-    if keywords and not codes:
+    takers = [base for base in mixins if base is not object and "__init_subclass__" in vars(base)]
+    settings = {name: keywords.pop(name) for name in known if name in keywords}
+    for base in takers:
+        code = getattr(base.__init_subclass__, "__code__", None)
+        for name in settings:
+            if code and name in (*code.co_varnames, *code.co_consts):
+                raise UsageError(
+                    f"class {cls.__name__}: the keyword {name!r} is a built-in setting, but "
+                    f"{base.__name__} takes it too; rename it there."
+                )
+    if keywords and not takers:
         name = next(iter(keywords))
         advice = "set it in the class body" if hasattr(cls, name) else f"use {', '.join(known)}"
         raise UsageError(f"class {cls.__name__}: a job takes no keyword {name!r}; {advice}.")

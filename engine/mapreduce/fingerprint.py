@@ -18,7 +18,7 @@ from engine.errors import RefusedError
 from engine.json_text import json_text
 from engine.kernels.checksum import crc32c
 from engine.mapreduce.apps import BUILT_IN
-from engine.mapreduce.apps.text_job import doubtful_options, text_option
+from engine.mapreduce.apps.text_job import text_option
 from engine.mapreduce.apps.wordcount import lemmas_of, stop_words_of
 from engine.mapreduce.handover import FIXED_SEED, Handover
 from engine.mapreduce.inputs.input_list import InputList
@@ -233,11 +233,7 @@ def _reason_to_start_over(job: Job, journaled: dict[str, str], now: dict[str, st
 
 def _is_read_otherwise_than_in_0_3(job: Job) -> bool:
     return bool(
-        text_option(job, "field")
-        or text_option(job, "strip_gutenberg")
-        or takes_batches(job)
-        or getattr(vars(job).get("_engine_csv"), "may_have_header", False)
-        or doubtful_options(job)
+        text_option(job, "field") or text_option(job, "strip_gutenberg") or takes_batches(job)
     )
 
 

@@ -33,15 +33,11 @@ MapFunction = Callable[[str, Any], Iterable[Pair]]
 NATIVE_SPLIT_BYTES = 8 << 20
 """Size of a split for compiled jobs such as the word count. They read 8 MB in about 8 ms, which is
 long compared with a message and short compared with a job."""
-TABLE_SETTINGS = (
-    *("csv_quote", "csv_escape", "csv_skip_lines", "csv_comment", "csv_columns"),
+KEYWORD_SETTINGS = (
+    *("csv_delimiter", "csv_quote", "csv_escape", "csv_skip_lines", "csv_comment", "csv_columns"),
     *("parquet_columns", "partition_columns"),
 )
-"""Attributes of `Job` for reading tables that release 0.2 did not have. A job written for 0.2 may
-use these names for data of its own."""
-KEYWORD_SETTINGS = ("csv_delimiter", *TABLE_SETTINGS)
-"""Settings that can be keywords of a class statement, as in `class Rows(Job, csv_quote="none")`. A
-new setting is added only here: as an attribute, it could clash with a name in an existing job."""
+"""Settings that can be keywords of a class statement: `class Rows(Job, csv_quote="none")`."""
 COUNTERS_MAX = 1000
 """Maximum number of different counters in one task. It is limited because they are sent with each
 report and written to the journal."""
@@ -88,8 +84,8 @@ class Job:
 
     Class attributes configure the job. `parquet_columns`, `partition_columns` and those that begin
     with `csv_` can also be given as keywords: `class Rows(Job, csv_quote="none")`. Use the keyword
-    if your own methods read the attribute. Otherwise engine assumes that the attribute is the job's
-    own data, and ignores it with a warning. `csv_delimiter` is never ignored.
+    for a setting that the job's own methods need too, and keep its value under another name. If
+    they read one of these attributes, other than `csv_delimiter`, the job is refused.
     """
 
     records: ClassVar[str] = "lines"
@@ -133,9 +129,9 @@ class Job:
     csv_columns: ClassVar[Sequence[str]] = ()
     """Names of the columns of CSV files without a header.
 
-    If a helper method or another attribute of the job also uses `csv_columns`, it may be the job's
-    own data. It is then ignored for files whose first row contains one of its names. Given as a
-    keyword of the class statement, it always applies.
+    If a file's first row has some of these names without being equal to the list, it may be a
+    header. The job then fails, unless `csv_skip_lines` is set or the columns are given as a keyword
+    or a flag.
     """
     parquet_columns: ClassVar[Sequence[str]] = ()
     """Columns of Parquet inputs to read, by default all. "a.b" is the field b of the struct a.
@@ -578,47 +574,11 @@ def class_settings(cls: type[Job]) -> dict[str, Any]:
     return {name: value for one in declared for name, value in one.items()}
 
 
-def is_own_attribute(job: Job, name: str) -> bool:
-    """Return whether an attribute such as `csv_quote` is the job's own data rather than a setting.
-
-    That is assumed if the job sets the attribute and its own methods use it.
-    """
-    value = vars(job).get(name, getattr(type(job), name))  # this does not evaluate a property
-    if (
-        name not in TABLE_SETTINGS
-        or value is getattr(Job, name)
-        or name in class_settings(type(job))
-    ):
-        return False
-    from engine.mapreduce.loading.own_attributes import uses_attribute
-
-    return uses_attribute(own_members(type(job)), name)
-
-
 def input_setting(job: Job, name: str) -> Any:
-    """Return the value of a setting for inputs, such as `csv_quote`.
-
-    A keyword of the class statement comes first, then the job's attribute. If the job uses that
-    attribute for its own data, the default is returned.
-    """
-    if name in (keywords := class_settings(type(job))):
-        return keywords[name]
-    return getattr(Job if is_own_attribute(job, name) else job, name)
-
-
-def may_own_csv_columns(job: Job) -> bool:
-    """Return whether `csv_columns` may be the job's own data, because a helper or another attribute
-    uses it.
-
-    If the job was written for release 0.2, the attribute is then only data. If it was written for
-    0.3, the attribute also names the columns of CSV inputs. Only the first row of an input file can
-    tell the two cases apart.
-    """
-    from engine.mapreduce.loading.own_attributes import has_alias, mentions
-
-    members, name = own_members(type(job)), "csv_columns"
-    is_attribute = name not in class_settings(type(job))
-    return is_attribute and (mentions(members, name) or has_alias(members, name))
+    """Return the value of a setting for inputs, such as `csv_quote`: a keyword of the class
+    statement, or else the job's attribute."""
+    keywords = class_settings(type(job))
+    return keywords[name] if name in keywords else getattr(job, name)
 
 
 def bind_input(job: Job, path: str, name: str, display_name: str) -> tuple[MapFunction, str]:

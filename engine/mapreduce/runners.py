@@ -260,9 +260,9 @@ def _summary_of(
 
         warnings += tuple(output_warnings(notes))
     if plan.request.app not in BUILT_IN:
-        from engine.mapreduce.loading.name_checks import name_warnings
+        from engine.mapreduce.loading.name_checks import unmarked_hooks
 
-        warnings += name_warnings(plan.job)
+        warnings += tuple(f"{text}." for text in unmarked_hooks(type(plan.job)))
     warnings += plan.handover.warnings + plan.warnings
     job_counters = result.job_counters
     if is_join(type(plan.job)):

@@ -16,7 +16,6 @@ from typing import Any, ClassVar
 from engine.errors import UsageError
 from engine.mapreduce.apps.text_job import NOT_SET, TEXT_OPTIONS, TextJob, text_option
 from engine.mapreduce.inputs.records.line_records import split_lines
-from engine.mapreduce.job import Job as Job  # earlier releases had it here
 from engine.mapreduce.job import Pair
 
 __all__ = ["Grep"]

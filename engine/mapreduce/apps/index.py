@@ -13,9 +13,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, ClassVar
 
 from engine.mapreduce.apps.text_job import NOT_SET, TEXT_OPTIONS, WORD_OPTIONS, text_option
-from engine.mapreduce.apps.text_job import TextJob as TextJob  # release 0.3 had it here
 from engine.mapreduce.apps.wordcount import RULES, WordJob, check_option, words
-from engine.mapreduce.job import Job as Job  # earlier releases had it here
 from engine.mapreduce.job import Pair
 
 __all__ = ["Index"]

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from engine.errors import UsageError
 from engine.mapreduce.job import KEYWORD_SETTINGS, Job, class_settings, own_members
-from engine.static_typing import Any, Iterator, Sequence
+from engine.static_typing import Any, Mapping, Sequence
 
 NOT_SET = "(none)"
-"""Default value of the built-in options, which means that the user has not set them.
-
-If a subclass declares an option of the same name with another default, engine can tell that it is
-the subclass's own.
-"""
+"""Default of a built-in option that is not set. Unlike None, it differs from any default that a
+subclass gives to an option of the same name, so `check_option_names` sees the clash."""
 TEXT_OPTIONS: dict[str, Any] = {"field": NOT_SET, "strip_gutenberg": False, "extract": NOT_SET}
 """Options that `wordcount`, `index` and `grep` all have. engine applies them before `map` gets a
 record."""
@@ -55,16 +52,16 @@ class TextJob(Job):
     """Base class of the built-in jobs whose records are text: lines, whole files, or with the
     option `field` one field of each JSON, CSV or Parquet record."""
 
-    _engine_released_options: tuple[str, ...] = ("field", "strip_gutenberg")
+    _engine_plain_options: tuple[str, ...] = ("field", "strip_gutenberg")
+    """The options that a subclass with the built-in `map` and `reduce` may set in `options`."""
 
     @classmethod
     def _engine_keywords(cls) -> Sequence[str]:
         return (*_built_in_options(cls), *KEYWORD_SETTINGS)
 
     def __init__(self, **settings: Any) -> None:
-        cls = type(self)
-        for name, value in class_settings(cls).items():
-            if name not in KEYWORD_SETTINGS and not _is_own_option(cls, name):
+        for name, value in class_settings(type(self)).items():
+            if name not in KEYWORD_SETTINGS:
                 settings.setdefault(name, value)
         super().__init__(**settings)
         field = text_option(self, "field")
@@ -125,90 +122,60 @@ def has_own_methods(cls: type[Job]) -> bool:
     return any(callable(member) and name != "__init__" for name, member in own_members(cls))
 
 
+def check_option_names(cls: type[Job], settings: Mapping[str, Any]) -> None:
+    """Raise UsageError if a subclass of a built-in job, or its pipeline, declares an option of that
+    job again, and so may mean an option of its own. `settings` are the options of this run."""
+    if not issubclass(cls, TextJob):
+        return
+    steps = getattr(getattr(cls, "_engine_place", None), "written", ())
+    for name, default in _built_in_options(cls).items():
+        if name in cls._engine_plain_options:
+            owners = [cls] if _declares(cls, name, default) and not _is_plain(cls, name) else []
+        elif name == "fold_case" and settings.get(name, cls.options.get(name)) == "no":
+            continue  # the word count's default, which a pipeline passes to its other steps
+        else:
+            owners = [one for one in (*steps, cls) if _declares(one, name, default)]
+        if owners:
+            base = _built_in_base(cls).__name__
+            owner = f"class {owners[0].__name__}"
+            if steps and owners[0] is cls:
+                owner = f"the pipeline of {owner}"
+            raise UsageError(
+                f"{owner} has {name!r} in its options, which is a built-in option of {base}; "
+                f"rename an option of your own, or leave {base}.options as they are and set the "
+                f"built-in one with `class …({base}, {name}=…)`."
+            )
+
+
+def _declares(cls: type[Job], name: str, default: Any) -> bool:
+    """Return whether the `options` of a class change the default of a built-in option that is not
+    set by default."""
+    default = _built_in_options(cls).get(name, default)
+    return default in (NOT_SET, False) and cls.options.get(name, default) != default
+
+
+def _is_plain(cls: type[TextJob], name: str) -> bool:
+    """Return whether `name` in the `options` of a subclass sets the built-in option. The subclass
+    must inherit `map` and `reduce`, and if it has other methods, extend the options of its base."""
+    modules = (getattr(method, "__module__", "") for method in (cls.map, cls.reduce))
+    if name in class_settings(cls) or not all(module.startswith(_PACKAGE) for module in modules):
+        return False
+    lists = (value for key, value in own_members(cls) if key == "options" and name in value)
+    extends = all({*TextJob._engine_plain_options} <= {*one} for one in lists)
+    return extends or not has_own_methods(cls)
+
+
 def _setting(job: Job, name: str) -> Any:
-    """Return the value of a built-in option, not yet converted to its type. If a subclass uses an
-    option of the same name for its own purpose, the value comes only from a keyword of the class
-    statement, or else is the default."""
-    if not isinstance(job, TextJob):
-        return _DEFAULTS[name]
-    is_own = _is_own_option(type(job), name)
-    return (class_settings(type(job)) if is_own else job.settings).get(name, _DEFAULTS[name])
+    """Return the value of a built-in option, not yet converted to its type. For a job that has no
+    such built-in option, that is the default."""
+    settings = job.settings if name in _built_in_options(type(job)) else {}
+    return settings.get(name, _DEFAULTS[name])
+
+
+def _built_in_base(cls: type[Job]) -> type[Job]:
+    bases = (base for base in cls.__mro__ if base.__module__.startswith(_PACKAGE))
+    return next(bases, Job)
 
 
 def _built_in_options(cls: type[Job]) -> dict[str, Any]:
-    bases = (base for base in cls.__mro__ if base.__module__.startswith(_PACKAGE))
-    return getattr(next(bases, Job), "options", {})
-
-
-def _declares(cls: type[Job], name: str) -> bool:
-    """Return whether a class lists the built-in option `name` in its `options` with a default other
-    than the built-in one."""
-    if name not in _DEFAULTS or cls.options.get(name, _DEFAULTS[name]) == _DEFAULTS[name]:
-        return False
-    # The word count has always had `fold_case`, with a default that subclasses may change.
-    return name != "fold_case" or _built_in_options(cls).get(name, NOT_SET) == NOT_SET
-
-
-def _is_own_option(cls: type[TextJob], name: str) -> bool:
-    """Return whether a subclass of a built-in job, or its pipeline, uses `name` for an option of
-    its own, so that engine must not apply the built-in option of that name.
-
-    That is normally so if it declares the name in `options`. But release 0.3 let a subclass set
-    some built-in options in this way. Such a name is the subclass's own only if it also has its own
-    `map` or `reduce`, gives the name as a class keyword too, or reads the option and seems to be
-    older than 0.3.
-    """
-    if name not in cls._engine_released_options:
-        steps = getattr(getattr(cls, "_engine_place", None), "written", ())
-        return any(_declares(one, name) for one in (cls, *steps))
-    if not _declares(cls, name):
-        return False
-    if name in class_settings(cls) or _has_own_map_or_reduce(cls):
-        return True
-    # A job for 0.3 extends the options of its base; one that lists them without these is older.
-    lists = (value for key, value in own_members(cls) if key == "options")
-    is_older = any(name in one and not {"field", "strip_gutenberg"} <= {*one} for one in lists)
-    return is_older and has_own_methods(cls) and _reads(cls, name)
-
-
-def _has_own_map_or_reduce(cls: type[Job]) -> bool:
-    modules = (getattr(method, "__module__", "") for method in (cls.map, cls.reduce))
-    return not all(module.startswith(_PACKAGE) for module in modules)
-
-
-def _reads(cls: type[Job], name: str) -> bool:
-    from engine.mapreduce.loading.own_attributes import mentions
-
-    return mentions(own_members(cls), name)
-
-
-def doubtful_options(job: Job) -> list[str]:
-    """Return the names of the options whose meaning in a subclass of a built-in job is ambiguous.
-
-    An option is ambiguous if release 0.3 made it a built-in option, and the subclass both declares
-    and reads it. A job written for 0.3 may mean the built-in option, but one written for 0.2 means
-    an option of its own.
-    """
-    cls = type(job)
-    if not issubclass(cls, TextJob) or _has_own_map_or_reduce(cls) or not has_own_methods(cls):
-        return []
-    names = (name for name in cls._engine_released_options if name not in class_settings(cls))
-    return [name for name in names if _declares(cls, name) and _reads(cls, name)]
-
-
-def option_warnings(job: Job) -> Iterator[str]:
-    """Yield a warning for each option of a subclass for which engine had to guess whether it is the
-    built-in option or the subclass's own."""
-    cls = type(job)
-    if not issubclass(cls, TextJob):
-        return
-    steps = getattr(getattr(cls, "_engine_place", None), "written", (cls,))
-    for name in _built_in_options(cls):
-        is_own = _is_own_option(cls, name)
-        is_new = is_own and _declares(cls, name) and name not in cls._engine_released_options
-        if name in doubtful_options(job) or (is_new and not any(_reads(s, name) for s in steps)):
-            meaning = "its own" if is_own else "the built-in one"
-            yield (
-                f"the option {name} of {cls.__name__} was taken for {meaning}; rename an option of "
-                f"your own, and set a built-in one as `class {cls.__name__}(…, {name}=…)`."
-            )
+    return _built_in_base(cls).options

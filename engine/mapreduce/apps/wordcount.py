@@ -16,7 +16,6 @@ from engine.errors import UsageError
 from engine.mapreduce.apps.text_job import (
     BOUNDARY_RULES,
     COUNT_OPTIONS,
-    NGRAM_MAX,
     RULE_OPTIONS,
     TEXT_OPTIONS,
     WORD_OPTIONS,
@@ -143,13 +142,13 @@ class WordCount(WordJob):
     whole documents for n-grams across lines. Only the inherited `map` forms n-grams, finds stems
     and leaves out stop words.
 
-    A name that a subclass declares in `options` is its own, and engine does not apply it, with
-    these exceptions:
+    A subclass adds options with `options = WordCount.options | {"least": 5}`. The name of a
+    built-in option always means that option. Declaring it again in the `options` of a subclass, or
+    of a pipeline or its steps, is refused, except to change these defaults:
 
-    * `words`, the word count's `fold_case` and grep's `pattern` are always applied.
-    * `field`, `strip_gutenberg`, and the word count's `ngram`, `ngram_per_line`, `min_count` and
-      `stop_words` are applied if the subclass defines neither `map` nor `reduce`. If its methods
-      read one of these, a warning says whether it was applied.
+    * `words`, the word count's `fold_case`, and grep's `pattern`;
+    * if the subclass defines neither `map` nor `reduce`: `field`, `strip_gutenberg`, and the word
+      count's `ngram`, `ngram_per_line`, `min_count` and `stop_words`.
     """
 
     native = "words"
@@ -161,8 +160,8 @@ class WordCount(WordJob):
         **WORD_OPTIONS,
         **COUNT_OPTIONS,
     }
-    _engine_released_options = (
-        *TextJob._engine_released_options, "ngram", "ngram_per_line", "min_count", "stop_words",
+    _engine_plain_options = (
+        *TextJob._engine_plain_options, "ngram", "ngram_per_line", "min_count", "stop_words",
     )  # fmt: skip
     _engine_ngram_size = _engine_count_min = 1
 
@@ -348,9 +347,3 @@ def set_stop_words(job: Job, found: Iterable[str]) -> None:
     worker need not read their files."""
     if isinstance(job, WordJob):
         job._engine_left_out = frozenset(found)
-
-
-# `import *` of release 0.3 had these names too.
-__all__ += [
-    "NGRAM_MAX", "RULES", "Find", "check_option", "set_stop_words", "stop_words_of", "words",
-]  # fmt: skip

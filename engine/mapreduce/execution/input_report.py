@@ -9,7 +9,7 @@ from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.file_types import has_name_of_markup
-from engine.mapreduce.inputs.input_warnings import CSV_FLAGS, MEANINGLESS, OWN_ATTRIBUTE, add_notes
+from engine.mapreduce.inputs.input_warnings import CSV_FLAGS, MEANINGLESS, add_notes
 from engine.mapreduce.inputs.records.record_formats import MEMORY_LIST, MEMORY_TABLE, format_by_name
 from engine.mapreduce.job import Job
 from engine.mapreduce.messages import InputNote
@@ -44,15 +44,6 @@ class InputReport:
         reading = documents.reading
         if reading.csv and reading.csv.flags:
             self.note(InputNote(CSV_FLAGS, "", 0))
-        if reading.own_attributes:
-            self.note(InputNote(OWN_ATTRIBUTE, "", 0, detail=self._own_attributes()))
-
-    def _own_attributes(self) -> str:
-        names = " and ".join(self._documents.reading.own_attributes)
-        return (
-            f"the job's methods read {names}, so that is taken for data of its own and not for a "
-            "setting; rename it, or give the setting as a keyword of the class statement"
-        )
 
     # --- bad records ---
 
@@ -106,10 +97,8 @@ class InputReport:
         """
         from engine.mapreduce.execution.record_advice import record_advice
 
-        found = [record_advice(block, record, error)]
-        if self._documents.reading.own_attributes:
-            found.append(self._own_attributes())
-        return "".join(f"; {text}" for text in found if text)
+        text = record_advice(block, record, error)
+        return f"; {text}" if text else ""
 
     # --- notes ---
 

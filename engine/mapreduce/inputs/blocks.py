@@ -19,21 +19,13 @@ from engine.mapreduce.inputs.input_files import Selection
 from engine.mapreduce.inputs.records.record_formats import (
     AUTO,
     EXTRACTED,
-    FORMATS,
     LINES,
     RECORD_BYTES_MAX,
     TEXTS,
     WORDS,
 )
 from engine.mapreduce.inputs.splits import SPLIT_BYTES_MIN, even_ends
-from engine.mapreduce.job import (
-    TABLE_SETTINGS,
-    Job,
-    input_setting,
-    is_own_attribute,
-    split_bytes_of,
-    takes_batches,
-)
+from engine.mapreduce.job import Job, input_setting, split_bytes_of, takes_batches
 from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, Any, BinaryIO
 
@@ -80,9 +72,6 @@ class Reading(Record):
     has_step_files: bool = False
     """True if the job also reads the `.pairs` files of an earlier pipeline step, whatever the
     format of its other inputs is."""
-    own_attributes: tuple[str, ...] = ()
-    """Names of the CSV and Parquet settings that are ignored, because the job uses attributes with
-    these names for its own data."""
     extracts: bool = False
     """True if the job reads the extracted text of documents such as HTML and PDF, and not their raw
     bytes."""
@@ -123,10 +112,8 @@ def reading_of(job: Job, encoding: str) -> Reading:
     columns = (input_setting(job, "parquet_columns"), input_setting(job, "partition_columns"))
     if batches := takes_batches(job):
         columns = (tuple(job.batch_columns) or columns[0], columns[1])
-    has_tables = records == AUTO or FORMATS[records].has_fields
-    own = tuple(name for name in TABLE_SETTINGS if has_tables and is_own_attribute(job, name))
     joins_step = getattr(getattr(job, "_engine_place", None), "further", None) is not None
-    return Reading(records, *settings, split_bytes, *columns, batches, joins_step, own)._replace(
+    return Reading(records, *settings, split_bytes, *columns, batches, joins_step)._replace(
         extracts=records == EXTRACTED or (records in TEXTS and text_option(job, "extract")),
         has_text_options=isinstance(job, TextJob),
         selection=vars(job).get("_engine_selection", Selection()),

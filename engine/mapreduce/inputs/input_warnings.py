@@ -46,12 +46,9 @@ Its `path` holds three things, separated by spaces: the record format, `FIELD_FO
 PLAIN_TEXT = "plain text"
 """What a message calls an input that has no fields and is no known kind of document. It is stored
 in `names` of a `FIELD_ABSENT` note."""
-CSV_FLAGS, OWN_ATTRIBUTE = "csv flags", "own attribute"
-"""Kinds of `InputNote` about the job's settings.
-
-`CSV_FLAGS` counts the blocks that were read with `--csv-…` flags; a total of 0 causes a warning.
-`OWN_ATTRIBUTE` has the warning about an attribute that is named like a setting.
-"""
+CSV_FLAGS = "csv flags"
+"""Kind of the `InputNote` that counts the blocks that were read with `--csv-…` flags. A total of 0
+causes a warning."""
 LEMMA_FOUND = "lemma found"
 """Kind of the `InputNote` that tracks whether any word was found in the list of `--lemmas`. A total
 amount of 0 causes a warning."""
@@ -118,7 +115,6 @@ def input_warnings(notes: Iterable[InputNote], has_malformed: bool) -> list[str]
         )
     if empty := [name for name, note in by_kind[BATCH_FIELD].items() if name and not note.amount]:
         warnings.append(f"no JSON line has a value for {empty[0]!r}; check it in batch_columns.")
-    warnings += [f"{note.detail}." for note in by_kind[OWN_ATTRIBUTE].values()]
     return warnings
 
 

@@ -8,8 +8,7 @@ may read the program's variables, so a worker needs their current values as well
 
 * `job_loader` turns a name such as `count.py:Count` into a class, and creates the job.
 * `step_classes` derives one class for each step of a pipeline.
-* `job_errors` and `name_checks` explain mistakes in the job's code. `own_attributes` finds out
-  which attribute names that code uses.
+* `job_errors` and `name_checks` explain mistakes in the job's code.
 
 **2a. Workers are forked from the program, if that is safe.** A fork has all variables already.
 

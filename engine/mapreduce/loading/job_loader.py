@@ -12,9 +12,9 @@ import sys
 from _thread import get_ident
 
 from engine.errors import EngineError, JobFailed, NotFoundError, UsageError
-from engine.mapreduce.apps.text_job import NO, YES, TextJob, text_option
+from engine.mapreduce.apps.text_job import NO, YES, TextJob, check_option_names, text_option
 from engine.mapreduce.inputs.input_files import INPUT_OPTIONS, Selection, selection_of
-from engine.mapreduce.job import Job, Loop, Pipeline, hooks_of
+from engine.mapreduce.job import Job, Loop, Pipeline, class_settings, hooks_of
 from engine.mapreduce.loading.step_classes import (
     INPUT_ATTRIBUTES,
     STEP_MARK,
@@ -105,6 +105,7 @@ def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -
     if unknown:
         known = ", ".join(sorted(cls.options)) or "none"
         raise UsageError(f"{app} has no option {unknown[0]!r}; its options: {known}.")
+    check_option_names(cls, dict(options))
     settings = {name: _convert_option(app, name, text, cls.options[name]) for name, text in options}
     try:
         job = cls(**settings)
@@ -112,6 +113,7 @@ def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -
         raise
     except (Exception, SystemExit) as error:
         raise _constructor_failed(error, app) from error
+    _check_setting_names(job, "parquet_columns", "partition_columns")
     if selected != Selection():
         vars(job)["_engine_selection"] = selected
     if job.records != "lines":
@@ -136,6 +138,9 @@ def _bind_csv_settings(job: Job, flags: dict[str, str], app: str, *, may_be_unus
     if job.records in ("csv", "auto") or (job.records == "lines" and text_option(job, "field")):
         from engine.mapreduce.inputs.records.csv_settings import csv_settings
 
+        _check_setting_names(
+            job, "csv_quote", "csv_escape", "csv_skip_lines", "csv_comment", "csv_columns"
+        )
         vars(job)["_engine_csv"] = csv_settings(job, flags, app)
     elif flags and not may_be_unused:
         has_field = isinstance(job, TextJob) and job.records == "lines"
@@ -144,6 +149,15 @@ def _bind_csv_settings(job: Job, flags: dict[str, str], app: str, *, may_be_unus
             f"{app} reads no CSV, so --{next(iter(flags))} has no effect; "
             f"leave it out, or {advice}."
         )
+
+
+def _check_setting_names(job: Job, *names: str) -> None:
+    """Raise UsageError if one of these settings comes from an attribute that the job also reads."""
+    for name in names:
+        if name not in class_settings(type(job)) and getattr(job, name) is not getattr(Job, name):
+            from engine.mapreduce.loading.name_checks import check_setting_name
+
+            check_setting_name(type(job), name)
 
 
 def _is_list_of_paths(value: Any) -> bool:

@@ -3,22 +3,15 @@ such as a method `mapper` from mrjob, or a `setup` without `@hook`."""
 
 from __future__ import annotations
 
+import dis
 from collections.abc import Iterator
 from types import FunctionType
 
 from engine.errors import UsageError
-from engine.mapreduce.apps.text_job import option_warnings
-from engine.mapreduce.job import (
-    HOOKS,
-    TABLE_SETTINGS,
-    Job,
-    class_settings,
-    hooks_of,
-    input_setting,
-    is_marked,
-    own_members,
-)
+from engine.mapreduce.job import HOOKS, Job, hooks_of, is_marked, own_members
+from engine.mapreduce.loading.code_references import nested_code
 
+_ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR")
 _SETUP, _TEARDOWN = "name it setup, with @hook", "name it teardown, with @hook"
 _STREAM = "run commands with the job `stream`"
 FOREIGN_NAMES = {
@@ -88,49 +81,48 @@ def _foreign_advice(name: str, member: object) -> str:
     return FOREIGN_NAMES.get(name, "")
 
 
-def _is_unused(cls: type[Job], name: str) -> bool:
-    """Return whether a job has a method `name` that none of its other code refers to."""
-    if not callable(getattr(cls, name, None)):
-        return False
-    from engine.mapreduce.loading.own_attributes import has_alias, mentions
+def check_setting_name(cls: type[Job], name: str) -> None:
+    """Raise UsageError if the methods of a job read its attribute `name`, which is a setting such
+    as `csv_columns`. They may expect data of their own there, which must not be applied."""
+    if _is_read(cls, name):
+        raise UsageError(
+            f"class {cls.__name__}: {name} is a built-in setting, but the job's methods read it "
+            "too; rename the attribute, and if the setting is meant, add it as a keyword: "
+            f"`class {cls.__name__}(…, {name}=…)`."
+        )
 
-    return not mentions(own_members(cls), name) and not has_alias(own_members(cls), name)
+
+def _is_read(cls: type[Job], name: str) -> bool:
+    """Return whether a method of a job reads an attribute called `name`."""
+    functions = (one for _, member in own_members(cls) for one in _functions_of(member))
+    codes = (code for one in functions for code in nested_code(one.__code__))
+    steps = (step for code in codes if name in code.co_names for step in dis.get_instructions(code))
+    return any(step.opname in _ATTRIBUTE_LOADS and step.argval == name for step in steps)
+
+
+def _functions_of(member: object) -> Iterator[FunctionType]:
+    """Yield the plain functions behind a class attribute: the method itself, the getter of a
+    property, and any function that a decorator has wrapped."""
+    if isinstance(member, FunctionType):
+        yield member
+    if callable(member) or hasattr(type(member), "__get__"):
+        for inner in ("__wrapped__", "fget", "func"):
+            if isinstance(function := getattr(member, inner, None), FunctionType):
+                yield from _functions_of(function)
 
 
 def unmarked_hooks(cls: type[Job]) -> Iterator[str]:
-    """Yield a warning for each method of a job that will never be called, because it has the name
-    of a hook but lacks `@hook`, or has a name from mrjob or Hadoop."""
+    """Yield a warning for each method of a job that neither engine nor the job's methods call,
+    because it has the name of a hook but lacks `@hook`, or has a name from mrjob or Hadoop."""
     members = dict(reversed(own_members(cls)))
-    for name in dict.fromkeys([*HOOKS, *members]):
-        advice = _foreign_advice(name, members.get(name))
-        if not (advice or name in HOOKS) or name in hooks_of(cls) or not _is_unused(cls, name):
+    for name, member in members.items():
+        advice = _foreign_advice(name, member)
+        if not (advice or name in HOOKS) or name in hooks_of(cls):
+            continue
+        has_alias = sum(other is member for other in members.values()) > 1
+        if not callable(getattr(cls, name)) or has_alias or _is_read(cls, name):
             continue
         if advice:
             yield f"{cls.__name__}.{name} is not called, unlike in mrjob or Hadoop; {advice}"
         else:
             yield f"{cls.__name__}.{name} is not called unless it has @hook, from engine.mapreduce"
-
-
-def name_warnings(job: Job) -> tuple[str, ...]:
-    """Return warnings about methods, attributes and options of a job whose names may mislead. They
-    are not errors, because jobs written for release 0.3 may use these names."""
-    clauses = (*unmarked_hooks(type(job)), *_doubtful_settings(job))
-    return (*(f"{text}." for text in clauses), *option_warnings(job))
-
-
-def _doubtful_settings(job: Job) -> Iterator[str]:
-    """Yield a warning for each attribute that the engine treats as a CSV or Parquet setting,
-    although the job's code also mentions it, and so may mean it as data of its own."""
-    if job.records not in ("csv", "parquet", "auto"):
-        return
-    cls = type(job)
-    for name in TABLE_SETTINGS:
-        is_attribute = name != "csv_columns" and name not in class_settings(cls)
-        if is_attribute and input_setting(job, name) is not getattr(Job, name):
-            from engine.mapreduce.loading.own_attributes import mentions
-
-            if mentions(own_members(cls), name):
-                yield (
-                    f"{cls.__name__}.{name} was taken for a setting, although the job uses it too; "
-                    "rename it, or give the setting as a keyword of the class statement"
-                )

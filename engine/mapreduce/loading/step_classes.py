@@ -4,8 +4,9 @@ output settings that the step needs at its position in the pipeline."""
 from __future__ import annotations
 
 from engine.errors import UsageError
+from engine.mapreduce.apps.text_job import check_option_names
 from engine.mapreduce.job import (
-    TABLE_SETTINGS,
+    KEYWORD_SETTINGS,
     Job,
     Loop,
     Pipeline,
@@ -19,7 +20,7 @@ from engine.static_typing import Any, Sequence
 
 STEP_MARK = "#"
 """Separates the name of a pipeline from the number of one of its steps."""
-INPUT_ATTRIBUTES = ("records", "record_bytes", "csv_delimiter", *TABLE_SETTINGS)
+INPUT_ATTRIBUTES = ("records", "record_bytes", *KEYWORD_SETTINGS)
 """The attributes that describe a pipeline's input. They are copied to each step that reads this
 input."""
 _OUTPUT_ATTRIBUTES = ("output_format", "output_columns", "parquet_structs", "total_order")
@@ -74,6 +75,8 @@ def step_classes(pipeline: type[Job], app: str) -> list[type[Job]]:
             if place.reads_input and step.side_result is not True:
                 _check_first_round(app, found[place.loop_steps.start :] if place.loop else [])
                 place = place._replace(reads_input=False)
+    for step in found:  # before the first one runs
+        check_option_names(step, {})
     if place.loop:
         found.append(_make_copy(pipeline, written))
     return found

@@ -418,16 +418,6 @@ def test_subclass_that_sets_records_and_a_default_field_runs_in_the_kernel():
     assert (dict(result), result.summary.notes["native"]) == (COUNTS, True)
 
 
-def test_subclass_keeps_its_own_option_called_ngram():
-    class Own(WordCount):
-        options: ClassVar = WordCount.options | {"ngram": 1}
-
-        def map(self, document, record):
-            yield record, self.settings["ngram"]
-
-    assert counts(write("a.txt", "a\nb\n"), job=Own, ngram=2) == {"a": 2, "b": 2}
-
-
 def test_subclass_of_grep_that_searches_in_another_way_gets_all_lines():
     class AnyCase(Grep):
         def __init__(self, **settings):
@@ -447,42 +437,11 @@ def test_subclass_that_reads_whole_files_is_obeyed():
         counts("a.txt", job=Files, pattern="one", **FIELD)
 
 
-@pytest.mark.parametrize("default", ["text", "", None])
-@pytest.mark.parametrize("kind", ["lines", "jsonl"])
-def test_subclass_keeps_its_own_option_called_field(kind, default):
+def test_subclass_may_replace_the_options():
     class Own(WordCount):
-        records = kind
-        options: ClassVar = {"fold_case": "no", "words": "marks", "field": default}
-
-        def map(self, document, record):
-            row = json.loads(record) if kind == "lines" else record
-            yield from super().map(document, row[self.settings["field"]])
-
-    assert counts(write("a.jsonl", table("jsonl")), job=Own, **FIELD) == COUNTS
-
-
-@pytest.mark.parametrize(("stop_words", "min_count"), [("one", 2), ("", 0)])
-def test_subclass_keeps_its_own_options_called_stop_words_and_min_count(stop_words, min_count):
-    class Own(WordCount):
-        options: ClassVar = {**WordCount.options, "stop_words": stop_words, "min_count": min_count}
-
-        def map(self, document, record):
-            for word, one in super().map(document, record):
-                if word not in self.settings["stop_words"].split(","):
-                    yield word, one
-
-        def reduce(self, key, values):
-            yield key, sum(values) >= self.settings["min_count"]
-
-    write("a.txt", "a a b b b c d\n")
-    assert counts("a.txt", job=Own, stop_words="c,d", min_count=3) == {"a": False, "b": True}
-
-
-def test_subclass_with_only_the_options_of_the_last_release():
-    class Old(WordCount):
         options: ClassVar = {"fold_case": "yes", "words": "marks"}
 
-    assert counts(write("a.txt", "One one\n"), job=Old) == {"one": 2}
+    assert counts(write("a.txt", "One one\n"), job=Own) == {"one": 2}
 
 
 class ByCount(Job):

@@ -24,7 +24,6 @@ from support import ci_or_full, needs_linux
 from engine.errors import UsageError
 from engine.mapreduce import count, run
 from engine.mapreduce.apps.index import Index
-from engine.mapreduce.apps.wordcount import WordCount
 from engine.mapreduce.execution import executor, token_executor
 
 both_executors = pytest.mark.parametrize("job", ["wordcount", PythonCount])
@@ -132,15 +131,8 @@ def test_missing_package_is_one_sentence_and_no_count(capsys, monkeypatch):
     assert counts(write("en.txt", "it's “café”"), words="unicode") == {"it's": 1, "café": 1}
 
 
-def test_subclass_keeps_its_own_option_with_a_new_name():
-    class Shouted(WordCount):
-        options = WordCount.options | {"lower": False, "by": 2}
-
-        def line(self, key, value):
-            return f"{key} {value * self.settings['by']}"
-
-    run_inline(Shouted, write("a.txt", "One"), options={"lower": True}, out="out")
-    assert Path("out/mr-out-0").read_text() == "One 2\n"
+def test_subclass_in_python_refuses_groups():
+    write("a.txt", "One")
     with pytest.raises(UsageError, match="neither groups nor tables"):
         counts("a.txt", job=PythonCount, by="document")
 

@@ -108,17 +108,6 @@ def test_settings_that_match_nothing_are_reported(capsys):
     assert both.summary.warnings == ()
 
 
-@pytest.mark.parametrize(
-    ("name", "value"),
-    [("csv_columns", ["total"]), ("csv_quote", 1), ("csv_skip_lines", 1), ("csv_comment", "O")],
-)
-def test_attribute_that_the_job_reads_is_its_own(name, value):
-    scope: dict = {}
-    exec(f"def map(self, _, row): yield from [('', row) for _ in [1] if self.{name}]", scope)
-    rows, warning = read(TABLE, job=type("Old", (Rows,), {name: value, "map": scope["map"]}))
-    assert (rows, f"methods read {name}" in warning) == (CITIES, True)
-
-
 def test_constructor_may_set_a_setting():
     class Set(Rows):
         def __init__(self, csv_skip_lines=1):

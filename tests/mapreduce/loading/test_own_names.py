@@ -1,9 +1,9 @@
-"""No setting, option or hook takes a name that a job uses for a purpose of its own."""
+"""A built-in name means the built-in setting, option or hook, and a clash is refused."""
 
 from pathlib import Path
 
 import pytest
-from mapreduce.corpora import run_inline, write
+from mapreduce.corpora import command, run_inline, write
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce import Job, JoinJob, Loop, Pipeline, Stream, Sum, hook, run
@@ -19,7 +19,8 @@ PLAIN_NAMES = """
     partition_columns record_bytes records reduce result_of secondary_sort settings shipped_files
     shipped_path side_result split_bytes total_order
 """
-"""Never extend this list or the next: see "A setting or a hook of jobs" in CONTRIBUTING.md."""
+"""A new name may clash with one of a user's job: see "A setting or a hook of jobs" in
+CONTRIBUTING.md."""
 FURTHER_NAMES = {
     Job: "",
     Pipeline: "own_options steps",
@@ -78,26 +79,48 @@ class WithAlias(Towns):
 
 
 @pytest.mark.parametrize("job", [WithHelper, WithAlias])
-def test_first_row_decides_about_csv_columns_that_the_job_uses(job):
-    lines, warning = output(job, HEADER + ROWS)
-    assert (lines, "was taken for the header" in warning) == (["Bern 1"], True)
+def test_csv_columns_that_share_a_name_with_the_first_row_are_refused(job):
+    with pytest.raises(JobFailed, match=f"class {job.__name__}: csv_columns .*csv_skip_lines to 1"):
+        output(job, HEADER + ROWS)
     assert output(job, ROWS) == (["Eve 1"], "")
     assert output(subclass(job, csv_skip_lines=1), HEADER + ROWS) == (["Eve 1"], "")
+    assert output(subclass(job, csv_skip_lines=0), HEADER + ROWS) == (["name 1", "Eve 1"], "")
 
 
-def test_header_that_is_read_as_a_row_has_a_warning():
-    lines, warning = output(subclass(Towns, csv_columns=("town", "name")), HEADER + ROWS)
+def test_header_that_a_keyword_makes_a_row_has_a_warning():
+    lines, warning = output(subclass(Towns, {"csv_columns": ("town", "name")}), HEADER + ROWS)
     assert (lines, "--csv-skip-lines 1" in warning) == (["name 1", "Eve 1"], True)
 
 
-def comment_of(job):
-    return job.csv_comment
+def reader_of(name):
+    """Return a `map` that reads the attribute `name` in a nested scope."""
+    return eval(f"lambda self, _, row: (('row', 1) for _ in [1] if self.{name})")
 
 
-def test_other_setting_that_a_helper_reads_applies_with_a_warning():
-    job = subclass(Towns, csv_comment="!", line=lambda self, key, _: key + comment_of(self))
-    lines, warning = output(job, f"{HEADER}!a,b\n{ROWS}")
-    assert (lines, "csv_comment was taken for a setting" in warning) == (["Bern!"], True)
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("csv_columns", ["a", "b"]),
+        ("csv_quote", "'"),
+        ("csv_escape", "e"),
+        ("csv_skip_lines", 1),
+        ("csv_comment", "E"),
+        ("parquet_columns", ["town"]),
+        ("partition_columns", True),
+    ],
+)
+def test_setting_that_a_method_reads_is_refused(name, value):
+    step = subclass(Towns, map=reader_of(name))
+    for job in (subclass(step, **{name: value}), subclass(Pipeline, steps=[step], **{name: value})):
+        with pytest.raises(UsageError, match=f"class Own: {name} is a built-in .*rename"):
+            output(job, HEADER + ROWS)
+
+
+def test_method_may_read_the_delimiter_and_settings_that_cannot_apply():
+    job = subclass(Towns, csv_delimiter=":", map=reader_of("csv_delimiter"))
+    assert output(job, "a:b\n1:2\n") == (["row 1"], "")
+    job = subclass(Job, csv_columns=["a"], map=reader_of("csv_columns"))
+    assert output(job) == (["row 1"], "")
 
 
 def test_keyword_is_a_setting_beside_an_attribute_of_its_name():
@@ -110,13 +133,15 @@ def test_keyword_is_a_setting_beside_an_attribute_of_its_name():
 
 def test_other_keywords_reach_a_mixin_or_are_refused():
     class Registered:
-        def __init_subclass__(cls, table):
-            cls.registered_as = table
+        def __init_subclass__(cls, label="", table=""):
+            cls.registered_as = label
 
-    class Own(WordCount, Registered, table="words", min_count=2):
+    class Own(WordCount, Registered, label="words", min_count=2):
         pass
 
     assert (Own.registered_as, output(Own)) == ("words", (["a 2"], ""))
+    with pytest.raises(UsageError, match=r"class Own: the keyword 'table' .*Registered"):
+        subclass(Own, {"table": "words"})
     with pytest.raises(UsageError, match=r"no keyword 'csv_colums'; use .*csv_columns"):
         subclass(Job, {"csv_colums": ()})
 
@@ -124,23 +149,80 @@ def test_other_keywords_reach_a_mixin_or_are_refused():
 # --- options of the built-in jobs ----------------------------------------------------------------
 
 
-def test_option_that_line_reads_keeps_the_meaning_of_its_release():
-    def line(self, word, count):
-        return f"{word} {count // self.settings['min_count']}"
-
-    listed = {"words": "marks", "fold_case": "yes", "min_count": 3}
-    lines, warning = output(subclass(WordCount, options=listed, line=line))
-    assert (lines, "for its own" in warning) == (["a 1", "b 0"], True)
-    lines, warning = output(subclass(WordCount, options=WordCount.options | listed, line=line))
-    assert (lines, "for the built-in one" in warning) == (["a 1"], True)
-    assert output(subclass(WordCount, options=listed, line=lambda _, k, v: k)) == (["a"], "")
+def key_only(self, key, value):
+    return key
 
 
-def test_grep_keeps_its_own_option_called_field():
-    def line(self, name, text):
-        return text[self.settings["field"]]
+def passed_on(self, key, value):
+    yield key, value
 
-    assert output(subclass(Grep, options={"pattern": "b", "field": 4}, line=line))[0] == ["A"]
+
+def extended(base, options, **members):
+    return subclass(base, options=base.options | options, **members)
+
+
+def pipeline(*steps, **options):
+    return subclass(Pipeline, steps=steps, options=options)
+
+
+Copy = subclass(Job, map=passed_on)
+PAIRS = ["A b", "a A", "a a"]
+
+
+@pytest.mark.parametrize(
+    ("job", "expected"),
+    [
+        (subclass(WordCount, {"ngram": 2}, map=lambda *given: WordCount.map(*given)), PAIRS),
+        (extended(WordCount, {"ngram": 2}), PAIRS),
+        (extended(WordCount, {"ngram": 2}, line=key_only), PAIRS),
+        (subclass(WordCount, options={"words": "marks", "fold_case": "no", "ngram": 2}), PAIRS),
+        (pipeline(WordCount, Copy, ngram=2), PAIRS),
+        (pipeline(extended(WordCount, {"ngram": 2}), Copy), PAIRS),
+        (extended(WordCount, {"fold_case": "yes"}, reduce=Sum(), combine=None), ["a", "b"]),
+        (extended(Index, {"min_count": 9, "by": 2, "table": "t"}), ["A", "a", "b"]),
+        (extended(Grep, {"pattern": "b", "ngram": "x", "stem": 1}, line=key_only), ["a"]),
+        (pipeline(subclass(Grep, options={"pattern": "b"}), WordCount), ["A", "a", "b"]),
+    ],
+)
+def test_options_without_a_clash_apply(job, expected):
+    lines, warnings = output(job)
+    assert ([line.partition(" 1")[0].rstrip(" 23") for line in lines], warnings) == (expected, "")
+
+
+@pytest.mark.parametrize(
+    ("job", "name", "given"),
+    [
+        (extended(WordCount, {"lower": True}), "lower", {}),
+        (extended(WordCount, {"by": 2}, line=key_only), "by", {}),
+        (extended(WordCount, {"field": None}, map=passed_on), "field", {}),
+        (extended(WordCount, {"min_count": 2}, reduce=Sum()), "min_count", {}),
+        (extended(WordCount, {"stem": "no"}, __init__=Job.__init__), "stem", {}),
+        (subclass(extended(WordCount, {"ngram": 2}), {"ngram": 3}), "ngram", {}),
+        (extended(Index, {"ngram": 2}, line=key_only), "ngram", {}),
+        (extended(Grep, {"pattern": "b", "fold_case": True}), "fold_case", {}),
+        (subclass(Grep, options={"pattern": "b", "field": 4}, line=key_only), "field", {}),
+        (pipeline(WordCount, extended(Copy, {"by": 1})), "by", {}),
+        (pipeline(subclass(Job, map=lambda *_: 1 / 0), WordCount, lower=True), "lower", {}),
+        (
+            pipeline(subclass(Grep, options={"pattern": "b"}), WordCount),
+            "fold_case",
+            {"fold_case": "yes"},
+        ),
+    ],
+)
+def test_option_that_is_declared_again_is_refused(job, name, given):
+    with pytest.raises(UsageError, match=f"class \\w+ has '{name}' in its options, .*{name}=…"):
+        output(job, **given)
+
+
+def test_command_and_workers_refuse_a_clash(capsys):
+    source = "from engine.mapreduce.apps import wordcount\nclass Own(wordcount.WordCount):\n"
+    write("own.py", f"{source}    options = {{'stem': 0}}\n")
+    done = command(capsys, f"own.py {write('a', TEXT)} --out out")
+    assert (done.code, "class Own has 'stem'" in done.err) == (2, True)
+    with pytest.raises(UsageError, match="class Own has 'stem'"):
+        run(extended(WordCount, {"stem": 0}), "a", workers=1)
+    assert not Path("out/mr-out-0").exists()
 
 
 @pytest.mark.parametrize("base", [WordCount, Index, Grep])
@@ -153,20 +235,10 @@ def test_subclass_may_skip_the_constructor_of_its_base(base, own):
     assert len(output(subclass(base, __init__=initialize, **own), "b b\n")[0]) == 1
 
 
-def test_new_option_is_set_by_a_keyword_and_not_by_options():
-    lowered, plain = ["a 3", "b 1"], ["A 1", "a 2", "b 1"]
-    assert output(subclass(WordCount, {"lower": True})) == (lowered, "")
-    assert output(subclass(WordCount, {"lower": True}), lower=False) == (plain, "")
-    lines, warning = output(subclass(WordCount, options=WordCount.options | {"lower": True}))
-    assert (lines, "lower=…" in warning) == (plain, True)
-
-
-def test_option_of_another_step_is_not_one_of_the_word_count():
-    def scale(self, word, count):
-        yield word, count * self.settings["by"]
-
-    steps = [WordCount, subclass(Job, options={"by": 1}, map=scale)]
-    assert output(subclass(Pipeline, steps=steps), "b", by=5) == (["b 5"], "")
+def test_keyword_is_the_default_of_an_option():
+    job = subclass(WordCount, {"lower": True})
+    assert output(job) == (["a 3", "b 1"], "")
+    assert output(job, lower=False) == (["A 1", "a 2", "b 1"], "")
 
 
 # --- methods -------------------------------------------------------------------------------------
@@ -226,23 +298,18 @@ def test_names_of_a_later_step_are_checked_before_the_first_runs():
         output(subclass(Pipeline, steps=steps))
 
 
-def test_own_names_and_keywords_hold_in_workers():
+def test_keywords_hold_in_workers():
     class Keywords(WithHelper, csv_columns=("name", "town")):
         pass
 
-    for job, text in ((WithHelper, HEADER + ROWS), (WithAlias, HEADER + ROWS), (Keywords, ROWS)):
-        assert list(run(job, write("a", text), workers=1)) == [("Bern", 1)]
-
-
-def prepare(job):
-    job.mapper_init()
+    assert list(run(Keywords, write("a", ROWS), workers=1)) == [("Bern", 1)]
 
 
 def test_methods_that_the_job_uses_itself_are_left_alone():
     class Own(Lines):
         def __init__(self):
             super().__init__()
-            prepare(self)
+            self.mapper_init()
             self.setup()
 
         def mapper_init(self):

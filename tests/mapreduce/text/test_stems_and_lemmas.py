@@ -18,7 +18,6 @@ from support import engine, import_or_skip
 from engine.errors import EngineError
 from engine.mapreduce import count
 from engine.mapreduce.apps import lemmas
-from engine.mapreduce.apps.wordcount import WordCount
 
 Stemmer = import_or_skip("Stemmer", "text")
 stem = Stemmer.Stemmer("english").stemWord
@@ -93,16 +92,6 @@ def test_other_jobs_take_stems(job, monkeypatch):
         assert found == dict.fromkeys(["cat", "run", "cat run", "run cat"], "1 a")
     else:
         assert found == {"cat": 1000, "run": 1000, "cat run": 1000, "run cat": 499}
-
-
-def test_subclass_keeps_its_own_options_of_these_names():
-    class Own(WordCount):
-        options = WordCount.options | {"stem": "no", "lemmas": 0}
-
-        def line(self, key, value):
-            return f"{key} {self.settings['stem']} {self.settings['lemmas']}"
-
-    assert counts(write("a.txt", "cats"), job=Own, stem="english", lemmas=2) == {"cats": 1}
 
 
 # --- lists of lemmas -----------------------------------------------------------------------------

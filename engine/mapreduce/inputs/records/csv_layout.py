@@ -120,8 +120,7 @@ class _LayoutReader:
         if may_lack_quoting and dialect.delimiter == "\t" and lacks_quoting(sample):
             dialect, may_lack_quoting = dialect._replace(quote=""), False
         if settings.columns:
-            if layout := self._check_first_row(sample, dialect):
-                return layout
+            self._check_first_row(sample, dialect)
             header, data = list(settings.columns), b""
         else:
             later = next(parse_rows(sample, dialect, strict=False), [])[1:]
@@ -135,35 +134,28 @@ class _LayoutReader:
         doubts = (may_lack_quoting, self.comment_mark, b"" if is_utf8(data) else data, self.remark)
         return Layout(dialect, tuple(header), names, required, end, self.verbatim, *doubts)
 
-    def _check_first_row(self, sample: str, dialect: Dialect) -> Layout | None:
-        """Check whether a file has a header although the job names the columns itself, in
-        `csv_columns`.
+    def _check_first_row(self, sample: str, dialect: Dialect) -> None:
+        """Check whether a file may have a header although the job names the columns itself.
 
-        Normally None is returned, which means that `csv_columns` applies. A warning is prepared if
-        the first row has all these names, but in another order or among others.
-
-        The exception is a job whose attribute `csv_columns` may be its own data and not a setting
-        (`CsvSettings.may_have_header`). If the first row has one of the names, without being equal
-        to the list, that row is taken as the header, and the resulting layout is returned.
+        Raises JobFailed if the first row has a name of the attribute `csv_columns`. With a keyword
+        or a flag, a warning is prepared if it has all names, in another order or among others.
         """
         settings = self.settings
         row = tuple(text.strip() for row in sample_rows(sample, dialect)[:1] for text in row)
-        if row == settings.columns:
-            return None  # it is left out like a repeated header
-        first = set(row)
-        if settings.may_have_header and not first.isdisjoint(settings.columns):
-            layout = _LayoutReader(self.path, self.file, settings._replace(columns=())).read()
-            return layout._replace(
-                remark="the first row has a name in csv_columns, which the job also uses itself, "
-                "so it was taken for the header; rename that attribute, or give the setting as a "
-                "keyword of the class statement"
+        if row == settings.columns or settings.skip_lines is not None:
+            return  # an equal row is left out like a repeated header
+        if settings.columns_class and not set(row).isdisjoint(settings.columns):
+            raise JobFailed(
+                f"class {settings.columns_class}: csv_columns is the built-in setting for files "
+                f"without a header, but the first row of {self.path} has some of its names; rename "
+                f"an attribute of your own, or set csv_skip_lines to {self.lines_above + 1} to "
+                "replace that row, or to 0 to read it as data."
             )
-        if settings.skip_lines is None and first.issuperset(settings.columns):
+        if set(row).issuperset(settings.columns):
             self.remark = (
                 "the first row has the names of the columns, but was read as data; if it is a "
                 f"header, use {setting_advice('skip_lines', self.lines_above + 1)}"
             )
-        return None
 
     def _skip_preamble(self) -> str:
         """Move `start` past the lines at the top that are blank, or that the settings say to skip.

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from engine.errors import UsageError
-from engine.mapreduce.job import Job, input_setting, may_own_csv_columns
+from engine.mapreduce.job import Job, class_settings, input_setting
 from engine.record import Record
 
 NO_QUOTE = "none"
@@ -33,10 +33,9 @@ class CsvSettings(Record):
     columns: tuple[str, ...] = ()
     flags: tuple[str, ...] = ()
     """Names of the settings that were given as command-line flags, such as "csv-quote"."""
-    may_have_header: bool = False
-    """True if the job's code also uses its attribute `csv_columns`, and so may not mean it as the
-    engine's setting for files without a header. If a file's first row has one of the names in
-    `csv_columns`, that row is then read as its header."""
+    columns_class: str = ""
+    """Name of the job's class if `columns` come from its attribute, and not from a keyword or a
+    flag. A first row that may be a header is then refused."""
 
 
 def csv_settings(job: Job, flags: Mapping[str, str], app: str) -> CsvSettings:
@@ -58,8 +57,9 @@ def csv_settings(job: Job, flags: Mapping[str, str], app: str) -> CsvSettings:
             raise UsageError(f"{where} must be {valid}, not {flags.get(flag, value)!r:.80}.")
         values[name] = tuple(value) if name == "columns" else value
     settings = CsvSettings(**values, flags=tuple(flags))
-    if settings.columns and "csv-columns" not in flags and settings.skip_lines is None:
-        settings = settings._replace(may_have_header=may_own_csv_columns(job))
+    is_explicit = "csv-columns" in flags or "csv_columns" in class_settings(type(job))
+    if settings.columns and not is_explicit:
+        settings = settings._replace(columns_class=type(job).__name__)
     quote = settings.quote or '"'
     if settings.escape == quote:  # the usual way to say that quotes are doubled
         settings = settings._replace(escape="")
