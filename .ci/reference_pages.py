@@ -6,8 +6,8 @@
 The pages are committed, so their Markdown must work both on GitHub and in MkDocs. They use lists
 instead of tables, because the two disagree on how a `|` is written in a cell.
 
-The API is parsed by the code that lists the public names of a release, so both have the same names.
-mkdocstrings would miss constants that are assigned together, and the constructor of a `Record`.
+`public_api.toml` lists the names of the API. mkdocstrings would miss constants that are assigned
+together, and the constructor of a `Record`.
 """
 
 from __future__ import annotations
@@ -15,20 +15,19 @@ from __future__ import annotations
 import ast
 import re
 import sys
+import tomllib
 from argparse import SUPPRESS, Action, ArgumentParser, HelpFormatter, _AppendAction
 from collections.abc import Iterable, Iterator
 from inspect import cleandoc
 from pathlib import Path
 
+from source_names import Function, Source, defined_names, is_property, is_record, members
+
 from engine_cmd import main as program
 from engine_cmd.command_tree import Command, CommandTree, with_modes
 
 ROOT = Path(__file__).resolve().parents[1]
-sys.path.append(str(ROOT / "tests"))
-
-from public_api import generate as public_api  # noqa: E402
-
-Function = public_api.Function
+PUBLIC_API = tomllib.loads((ROOT / ".ci/public_api.toml").read_text())
 SIGNATURE_COLUMNS = 88
 MARKER = "<!-- `make references` writes the rest of this page: edit the source instead. -->"
 undescribed: list[str] = []
@@ -79,7 +78,7 @@ def link(text: str, heading: str) -> str:
 
 def signature(name: str, node: Function) -> str:
     """Return how a function is called, without `self`."""
-    if public_api.is_property(node):
+    if is_property(node):
         return f"{name}: {ast.unparse(node.returns)}"
     args, show = node.args, ast.unparse
     positional = args.posonlyargs + args.args
@@ -112,7 +111,6 @@ def docstring(node: ast.AST, scope: ast.AST) -> str:
     """Return the docstring of a definition in a module or class.
 
     The docstring of a variable follows its assignment, or is the argument of its descriptor.
-    Constants of a module on consecutive lines share one docstring.
     """
     match node:
         case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
@@ -123,8 +121,6 @@ def docstring(node: ast.AST, scope: ast.AST) -> str:
     match by_line.get(by_line.get(node.lineno, node).end_lineno + 1):
         case ast.Expr(ast.Constant(str(text))):
             return cleandoc(text)
-        case ast.Assign() | ast.AnnAssign() as following if isinstance(scope, ast.Module):
-            return docstring(following, scope)
     return ""
 
 
@@ -132,7 +128,7 @@ def variable(name: str, node: ast.AST) -> str:
     """Return a variable with its type, and with its value if that is a plain one."""
     if isinstance(node, ast.AnnAssign):
         name += ": " + re.sub(r"^ClassVar\[(.*)\]$", r"\1", ast.unparse(node.annotation))
-    is_single = len(public_api.defined_names(node)) == 1
+    is_single = len(defined_names(node)) == 1
     if is_single and node.value and not re.search(r"\w\(|\*\*", value := ast.unparse(node.value)):
         name += f" = {value}"
     return name
@@ -148,10 +144,10 @@ class ApiPage:
     """The Markdown of all public names, by module."""
 
     def __init__(self) -> None:
-        self._release = release = public_api.read_working_tree()
+        self._source = Source(ROOT)
         self._modules = {
-            module: {name: release.definition(module, name) for name in sorted(names)}
-            for module, names in release.declared().items()
+            module: {name: self._source.definition(module, name) for name in names.split()}
+            for module, names in PUBLIC_API["names"].items()
         }
         self._headings = {
             node: heading_of(module, name, node)
@@ -167,7 +163,7 @@ class ApiPage:
     def _module(self, module: str) -> Iterator[str]:
         sections, links, constants = [], [], {}
         for name, (home, node) in self._modules[module].items():
-            text = required_prose(f"{module}.{name}", docstring(node, self._release.tree(home)))
+            text = required_prose(f"{module}.{name}", docstring(node, self._source.tree(home)))
             if not isinstance(node, Function | ast.ClassDef):
                 constants.setdefault(text, []).append(f"`{variable(name, node)}`")
                 continue
@@ -177,7 +173,7 @@ class ApiPage:
             if isinstance(node, Function):
                 sections += code_block(signature(name, node)), text
             else:
-                sections += self._class(f"{module}.{name}", self._release.lineage(home, node), text)
+                sections += self._class(f"{module}.{name}", self._source.lineage(home, node), text)
         yield f"## {module}"
         if len(links) > 1:
             yield ", ".join(links)
@@ -190,20 +186,21 @@ class ApiPage:
         """Describe the last class of `lineage`, which lists its base classes before it. Members
         that it inherits from a public class are only named, with a link to that class."""
         *bases, cls = lineage
-        members = public_api.members(lineage)
-        if public_api.is_record(cls):
-            fields = [name for name, node in members.items() if isinstance(node, ast.AnnAssign)]
-            yield code_block(call(cls.name, [variable(name, members[name]) for name in fields]))
-        elif constructor := members.get("__init__"):
+        internal = " ".join(PUBLIC_API["internal"].get(one.name, "") for one in lineage).split()
+        shown = {name: node for name, node in members(lineage).items() if name not in internal}
+        if is_record(cls):
+            fields = [name for name, node in shown.items() if isinstance(node, ast.AnnAssign)]
+            yield code_block(call(cls.name, [variable(name, shown[name]) for name in fields]))
+        elif constructor := shown.get("__init__"):
             yield code_block(signature(cls.name, constructor))
             text += "\n\n" + prose(docstring(constructor, cls))
         yield text
         public = [base for base in reversed(bases) if base in self._headings]
         inherited: dict[ast.ClassDef, list[str]] = {base: [] for base in public}
-        of_base = {base: public_api.members(lineage[: lineage.index(base) + 1]) for base in public}
-        own = [(one, public_api.members([one])) for one in reversed(lineage)]
+        of_base = {base: members(lineage[: lineage.index(base) + 1]) for base in public}
+        own = [(one, members([one])) for one in reversed(lineage)]
         attributes, sections = [], []
-        for name, node in members.items():
+        for name, node in shown.items():
             if name.startswith("_"):
                 continue
             texts = (docstring(found[name], one) for one, found in own if name in found)

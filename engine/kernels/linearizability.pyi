@@ -52,10 +52,11 @@ is (code, a, b). It is always legal, and sets the model's state to `b` if the ke
 """
 
 LINEARIZABLE: str
+"""Verdict that an order of the operations explains all their results."""
 NOT_LINEARIZABLE: str
+"""Verdict that no order of the operations explains their results."""
 UNDECIDED: str
-"""The three verdicts of a search for a linearization. The verdict is `UNDECIDED` if the search has
-reached one of its limits."""
+"""Verdict of a search that has reached one of its limits."""
 
 SearchResult = tuple[str, int, int, str, list[list[int]], dict[int, int]]
 """The result of a search: (verdict, steps tried, configurations visited, limit reached, orders,

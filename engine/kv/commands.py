@@ -129,6 +129,7 @@ __all__ = [
     "put_version", "request", "revision_to_read", "txn", "unpack_answers", "unpack_entry",
 ]  # fmt: skip
 
+# Op codes of writes.
 PUT = 2  # 1 would be equal to True
 APPEND = 3
 DELETE = 4
@@ -147,21 +148,22 @@ EFFECTS = 16
 PUT_TTL = 17
 EXPIRE = 18
 CLASS_CALL = 31  # commands of a replicated class: `engine.replicated.calls`
-"""Op code of the commands of a replicated class. It is the last of the op codes of writes."""
 
-GET = 32  # the reads begin here
+# Op codes of reads.
+GET = 32
 RANGE = 33
 LEASE_GET = 34
 LEASES = 35
 LIMITS = 36
 INFO = 37
 MEMBERS = 38
-"""Op code that reads the members of a container, such as a Redis hash or list. It is the last of
-the op codes of reads."""
 
+# Result codes, with which every `Answer` begins.
 OK = 0
+"""Result code of an operation that was carried out."""
 COMPARE_FAILED = 1
 NOT_FOUND = 2
+"""Result code for a key or lease that does not exist."""
 STALE = 3
 SESSION_EXPIRED = 4
 TOO_LARGE = 5
@@ -171,21 +173,22 @@ INVALID = 8
 COMPACTED = 9
 FUTURE = 10
 WRONG_KIND = 11
-"""Result code for a key that holds another kind of value. Every `Answer` begins with one of the
-result codes."""
+"""Result code for a key that holds another kind of value, such as a Redis hash."""
 
-KEYS_ONLY, COUNT_ONLY, REVERSE, AT_REVISION, WITH_LEVEL = 1, 2, 4, 8, 16
-"""Flags of the RANGE operation. With KEYS_ONLY all values in the answer are b"", and with
-COUNT_ONLY the answer has no rows. The module's docstring explains AT_REVISION and WITH_LEVEL."""
+KEYS_ONLY, COUNT_ONLY, REVERSE = 1, 2, 4
+"""Flags of a read of a range. With KEYS_ONLY all values in the answer are b"", with COUNT_ONLY the
+answer has no rows, and REVERSE begins with the last key."""
+AT_REVISION, WITH_LEVEL = 8, 16
+"""Further flags of RANGE, which the module's docstring explains."""
 VALUE, VERSION, CREATE, MOD, LEASE = range(5)
 """Targets of `compare`: the value of a key, its number of writes, the revisions that created and
 last modified it, and its lease."""
 EQUAL, NOT_EQUAL, LESS, GREATER = range(4)
 """Operators of `compare`."""
-KEEP_LEASE = KEEP_VALUE = -1
-"""Special arguments of writes. As the lease of a write, `KEEP_LEASE` keeps the key's current lease.
-As the kind of a write in EFFECTS, `KEEP_VALUE` keeps the key's value and changes only its expiry.
-"""
+KEEP_LEASE = -1
+"""As the `lease` of a write, it keeps the key's current lease."""
+KEEP_VALUE = -1
+"""As the kind of a write in EFFECTS, it keeps the key's value and changes only its expiry."""
 AFTER_ID = 1 << 62
 """Flag in the `limit` argument of LEASES. If it is set, the other bits are a lease id, and only
 leases with greater ids are listed."""
@@ -224,7 +227,7 @@ _HEAD = struct.Struct("<BBHIQ")
 
 Text = bytes | str
 Command = tuple[Any, ...]
-"""A command as a tuple: (op code, argument, …)."""
+"""A command or a compare, as the functions of this module build it: a tuple."""
 Answer = tuple[Any, ...]
 """The answer to a command as a tuple: (result code, field, …)."""
 
@@ -532,7 +535,7 @@ def get(key: Text) -> Command:
 
 def key_range(start: Text, end: Text | None, limit: int = 0, flags: int = 0) -> Command:
     """Build a read of the keys from `start` to before `end`. An `end` of b"" is past the last key,
-    and None means `start` alone. `flags` are those of RANGE, such as `KEYS_ONLY`."""
+    and None means `start` alone. `flags` combines `KEYS_ONLY`, `COUNT_ONLY` and `REVERSE`."""
     limit, flags = as_integer(limit, "limit"), as_integer(flags, "flags", maximum=None)
     if not flags & AT_REVISION:  # only the revisions of all shards take more than 64 bits
         as_integer(flags, "flags")

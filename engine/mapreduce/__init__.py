@@ -34,14 +34,13 @@ from __future__ import annotations
 
 import sys
 
-from engine.mapreduce.job import Job, Loop, Pipeline
-from engine.mapreduce.job import hook as hook
+from engine.mapreduce.job import Job, Loop, Pipeline, hook
 from engine.static_typing import TYPE_CHECKING, Any, Sequence
 
 if TYPE_CHECKING:
     from engine.kernels.words import find_words
-    from engine.mapreduce.aggregations import Aggregate as Aggregate
     from engine.mapreduce.aggregations import (
+        Aggregate,
         Count,
         CountDistinct,
         Distinct,
@@ -52,21 +51,17 @@ if TYPE_CHECKING:
         Top,
     )
     from engine.mapreduce.apps.stream import Stream
-    from engine.mapreduce.counting.library import count as count
+    from engine.mapreduce.counting.library import count
     from engine.mapreduce.join import JoinJob
-    from engine.mapreduce.library import Records as Records
-    from engine.mapreduce.library import Result, run
+    from engine.mapreduce.library import Records, Result, run
 
 __all__ = [
-    "Count", "CountDistinct", "Distinct", "Job", "JoinJob", "Loop", "Max", "Mean", "Min",
-    "Pipeline", "Result", "Stream", "Sum", "Top", "find_words", "main", "run",
+    "Aggregate", "Count", "CountDistinct", "Distinct", "Job", "JoinJob", "Loop", "Max", "Mean",
+    "Min", "Pipeline", "Records", "Result", "Stream", "Sum", "Top", "count", "find_words", "hook",
+    "main", "run",
 ]  # fmt: skip
-"""The names that `import *` gives. `hook` and all keys of `_MODULES` are public, but some of these
-names are not listed here, because `import *` would then replace names that a program already has.
-"""
 
 _MODULES = {
-    "Aggregate": ".aggregations",
     "JoinJob": ".join",
     "Records": ".library",
     "Result": ".library",
@@ -80,7 +75,7 @@ _MODULES = {
 def __getattr__(name: str) -> Any:
     """Import a public name when it is first used. Most processes need only `Job`, and start faster
     this way."""
-    if name not in __all__ and name not in _MODULES:
+    if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     import importlib
 

@@ -124,6 +124,7 @@ def enable_sharding(
     """Convert an unsharded store into group number `group` of a sharded store. Do nothing if it is
     that group already.
 
+    `store` is the result of `engine.kv.admin.endpoints.resolve_cluster` for its admin endpoints.
     With `holds_all` it keeps its keys and starts with all shards; otherwise it must be empty.
     `controllers` are the peer endpoints of the shard controller. Raises RefusedError or
     ConnectionFailed.

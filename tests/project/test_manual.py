@@ -1,4 +1,4 @@
-"""The tutorial runs as it is printed, and the references have all public names and flags."""
+"""The tutorial runs as it is printed, and the references have all flags."""
 
 from __future__ import annotations
 
@@ -11,8 +11,7 @@ from pathlib import Path
 
 import pytest
 from code_rules import ROOT
-from documented_examples import all_match, run_page
-from public_api.generate import read_working_tree
+from documented_examples import all_match, documented_flags, run_page
 from support import engine, import_or_skip, run
 
 from engine_cmd import main as program
@@ -53,47 +52,19 @@ def parser_flags(tree: CommandTree, command: Command = ()) -> set[tuple[str, str
 
 
 def test_each_flag_has_an_item_under_its_command() -> None:
-    items = set()
-    for section in re.split(r"(?m)^#+ engine ", (ROOT / "docs/commands.md").read_text())[1:]:
-        names = " ".join(re.findall(r"(?m)^\* (`.*?`): ", section))
-        items |= {(section.partition("\n")[0], flag) for flag in re.findall(r"--[\w-]+", names)}
+    items = documented_flags((ROOT / "docs/commands.md").read_text())
     assert {("kv put", "--ttl"), ("chaos CLASS", "--calls"), ("chaos --server", "--only")} <= items
     assert items == parser_flags(CommandTree(program.VERBS, program.dispatch))
 
 
-def test_each_public_name_is_on_the_api_page() -> None:
-    page = (ROOT / "docs/api.md").read_text()
-    names = {entry.partition("(")[0] for entry in read_working_tree().entries()}
-    assert names >= {
-        "engine.kv.client:Store.delete_range",
-        "engine.kv.client:Store.run_all",
-        "engine.kv.client:KeyValue.version",  # a field
-        "engine.kv.locks.fenced:Election.check_held",  # inherited
-        "engine.mapreduce:count",  # imported lazily, and not in `__all__`
-    }
-    shown = set(re.findall(r"(?m)^## (\S+)", page))
-    for section in re.split(r"(?m)^### ", page)[1:]:
-        heading = section.partition("\n")[0]
-        if heading.startswith("Constants"):
-            prefix = f"{heading.split()[-1]}:"
-        else:
-            module, _, name = heading.split()[-1].rpartition(".")
-            shown.add(f"{module}:{name}")
-            prefix = f"{module}:{name}."
-        shown |= {prefix + name for name in re.findall(r"(?m)(?:`|^#### \w+\.)(\w+)", section)}
-    assert not names - shown
-    assert "get(key: Text, *, local: bool = False) -> PreparedRequest" in page
-
-
 def test_stale_page_and_name_without_docstring_fail_the_check(tmp_path: Path) -> None:
-    for folder in (".ci", "tests/public_api"):
-        shutil.copytree(ROOT / folder, tmp_path / folder, symlinks=True)
+    shutil.copytree(ROOT / ".ci", tmp_path / ".ci", symlinks=True)
     files = {
         "docs/api.md": "# Written by hand",
         "docs/commands.md": (ROOT / "docs/commands.md").read_text(),
-        "docs/reference.md": "\n## Python modules\n| `engine.x` |",
-        "engine/x.py": '__all__ = ["A", "B", "C"]\nA = 1\n\nB = 2\n"Described."\n'
-        'class Base:\n def f(self) -> None: ...\nclass C(Base):\n "Described."',
+        ".ci/public_api.toml": 'names."engine.x" = "A B C"\ninternal.Base = "g"',
+        "engine/x.py": 'A = 1\nB = 2\n"Described."\nD = 3\nclass Base:\n def f(self) -> None: ...\n'
+        ' def g(self) -> None: ...\nclass C(Base):\n "Described."',
     }
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
@@ -102,7 +73,7 @@ def test_stale_page_and_name_without_docstring_fail_the_check(tmp_path: Path) ->
     ran = run(command, env=os.environ | {"COLUMNS": "40"})
     assert (ran.code, re.findall(r"engine\.x\.(\S+) has no desc", ran.err)) == (1, ["A", "C.f"])
     assert (tmp_path / "docs/api.md").read_text().startswith("# Written by hand\n\n<!--")
-    (tmp_path / "engine/x.py").write_text('__all__ = ["B"]\nB = 2\n"Changed."')
+    (tmp_path / "engine/x.py").write_text('A = B = C = 2\n"Changed."')
     ran = run([*command, "--check"])
     assert (ran.code, re.findall(r"(\S+) is stale", ran.err)) == (1, ["docs/api.md"])
     assert (tmp_path / "docs/commands.md").read_text() == files["docs/commands.md"]

@@ -31,6 +31,12 @@ def previous_commit() -> str:
     return PREVIOUS_COMMIT
 
 
+def previous_text(path: str) -> str:
+    """Return the text of a file of the release."""
+    command = ["git", "show", f"{previous_commit()}:{path}"]
+    return subprocess.check_output(command, cwd=ROOT, encoding="utf-8")
+
+
 def built_release() -> Path:
     """Return the source tree of the release with its kernels, which is built at first use."""
     recipe = PREVIOUS_COMMIT, SETUP.read_text(), metadata.version("cython"), sys.version

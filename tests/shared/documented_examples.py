@@ -57,6 +57,15 @@ def commands_in(session: str) -> list[tuple[str, str]]:
     return re.findall(r"^\$ (.+)\n((?:(?!\$ ).*\n)*)", session, re.MULTILINE)
 
 
+def documented_flags(page: str) -> set[tuple[str, str]]:
+    """Return the pairs of a command and a flag that the text of docs/commands.md lists."""
+    items = set()
+    for section in re.split(r"(?m)^#+ engine ", page)[1:]:
+        names = " ".join(re.findall(r"(?m)^\* (`.*?`): ", section))
+        items |= {(section.partition("\n")[0], flag) for flag in re.findall(r"--[\w-]+", names)}
+    return items
+
+
 def printed(command: str, capsys: pytest.CaptureFixture[str]) -> list[str]:
     """Run a command line and return the lines of its output; a lone `engine` runs in-process."""
     if command.startswith("engine ") and not re.search(r" [|<>]", command):

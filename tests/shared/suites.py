@@ -100,8 +100,8 @@ SUITES = {
         "the sdist and its wheel, the public API, and the commands of the README and the manual",
         """
         project/test_documentation project/test_manual project/test_optional_library
-        project/test_packaging project/test_readme project/test_suite_runs test_public_api
-        project/test_release project/test_macos_kernels
+        project/test_packaging project/test_readme project/test_suite_runs cli/test_json_keys
+        project/test_release project/test_macos_kernels project/test_public_api
         kv/processes/test_deployment_examples cli/test_installation web/browser/test_screenshots
         """,
         ALL,

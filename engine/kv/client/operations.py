@@ -457,8 +457,9 @@ def watch_start(start: bytes, end: bytes | None) -> PreparedRequest:
 
 
 def limits() -> PreparedRequest:
-    """Read the store's limits; the result has their values in the order of the fields of
-    `engine.kv.state.limits.Limits`."""
+    """Read the store's limits. The result has their values in this order: `key_bytes`,
+    `value_bytes`, `request_bytes`, `sessions`, `leases`, `lease_keys`, `history_events`,
+    `history_bytes`, `state_bytes`, `session_timeout`."""
     return _read(commands.get_limits(), lambda answer, attempts: unwrap(answer, attempts)[1])
 
 
@@ -474,8 +475,8 @@ def old_lock_keys() -> PreparedRequest:
 
 
 def configure(values: Mapping[str, int] | Sequence[int | None]) -> PreparedRequest:
-    """Change limits of the store. `values` is a dict with names of `engine.kv.state.limits.Limits`,
-    or a list in the order of its fields, with None for each limit that stays. Raises UsageError."""
+    """Change limits of the store. `values` is a dict with the names in docs/reference.md#the-store,
+    or a list in the order of `limits`, with None for each limit that stays. Raises UsageError."""
     if isinstance(values, Mapping):
         values = by_position(values)
     return _write(commands.configure(values), _decode_revision)

@@ -1,8 +1,7 @@
-"""The public API: what programs, scripts and dashboards may rely on.
+"""The keys of `--json` and the metrics, on which scripts and dashboards rely, are still printed.
 
-An entry may be added, and is never removed or renamed. In `public_api`, `flags.txt` has the flags
-and arguments of each verb, and `outputs.txt` the keys that `--json` prints and the metrics. At a
-release, `PYTHONPATH=tests:tests/shared python tests/test_public_api.py` adds the new ones.
+`json_keys.txt` lists them. At a release, add the new ones by running this file with
+`PYTHONPATH=tests:tests/shared`.
 """
 
 from __future__ import annotations
@@ -19,35 +18,16 @@ import pytest
 from raft_group import RaftGroup
 from support import engine, eventually
 
-FOLDER = Path(__file__).parent / "public_api"
+LIST = Path(__file__).with_name("json_keys.txt")
 Words = dict[str, set[str]]
-"""Flags, JSON keys or metrics, by command."""
-VARYING = re.compile(r"_duration_to_|figures\.version=|^seen\.|^--with-bug=")
-"""Keys that depend on the run, and the names of planted bugs."""
+"""JSON keys or metrics, by command."""
+VARYING = re.compile(r"_duration_to_|figures\.version=|^seen\.")
+"""Keys that depend on the run."""
 
 
-def read_words(name: str) -> Words:
-    words: Words = {}
-    for line in (FOLDER / name).read_text().splitlines():
-        command, _, text = line.partition(": ")
-        words.setdefault(command, set()).update(text.split())
-    return words
-
-
-def add_words(name: str, found: Words) -> None:
-    words = read_words(name)
-    for command, new in found.items():
-        words.setdefault(command, set()).update(one for one in new if not VARYING.search(one))
-    lines = [" ".join([f"{command}:", *sorted(words[command])]) for command in words]
-    (FOLDER / name).write_text("\n".join([*lines, ""]))
-
-
-def missing_words(name: str, found: Words) -> Words:
-    lost = {command: words - found[command] for command, words in read_words(name).items()}
-    return {command: words for command, words in lost.items() if words}
-
-
-# --- JSON and metrics ----------------------------------------------------------------------------
+def listed() -> Words:
+    rows = [line.partition(": ") for line in LIST.read_text().splitlines()]
+    return {command: set(text.split()) for command, _, text in rows}
 
 
 def key_paths(value: Any, prefix: str = "") -> set[str]:
@@ -146,9 +126,15 @@ def recorded(folder: Path) -> Words:
 
 @pytest.mark.processes
 def test_json_keys_and_metrics_are_there(tmp_path: Path) -> None:
-    assert not missing_words("outputs.txt", recorded(tmp_path))
+    found = recorded(tmp_path)
+    assert not [
+        (command, key) for command, keys in listed().items() for key in keys - found[command]
+    ]
 
 
 if __name__ == "__main__":
+    words = listed()
     with TemporaryDirectory() as temporary:
-        add_words("outputs.txt", recorded(Path(temporary)))
+        for command, keys in recorded(Path(temporary)).items():
+            words.setdefault(command, set()).update(key for key in keys if not VARYING.search(key))
+    LIST.write_text("".join(f"{one}: {' '.join(sorted(words[one]))}\n" for one in words))
