@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from argparse import SUPPRESS, Namespace
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -95,7 +95,7 @@ def serve_flags(parser: Parser) -> None:
     )
     # For a replica of `engine kv up` that replaces another: see `RedisPorts.flags_of`.
     parser.add_argument("--redis-inherited", action="store_true", help=SUPPRESS)
-    parser.hidden_option("--redis-also")
+    parser.hidden_option("--redis-also")  # ignored; a supervisor of the release before passes it
 
 
 TLS_FLAGS = ("redis_tls", "redis_tls_key", "redis_tls_ca")
@@ -182,11 +182,8 @@ def parse_redis_listener(flags: Namespace) -> RedisListener | None:
 
 
 class RedisPorts:
-    """Redis ports for the replicas that `engine kv up` starts, reserved until it ends.
-
-    A replica that replaces another takes over that one's port. It also listens at the port that
-    belongs to its own id, if that is free, since scripts written for release 0.4 expect it there.
-    """
+    """Redis ports for the replicas that `engine kv up` starts, reserved until it ends. A replica
+    that replaces another takes over that one's port."""
 
     def __init__(self, flags: Namespace, resources: ExitStack) -> None:
         """Read the flags. Raises UsageError, NotFoundError or RefusedError."""
@@ -207,21 +204,14 @@ class RedisPorts:
         replica. Raises UsageError."""
         assert self._listener is not None
         found = _announce_flags(self._listener, replica.port_owner - 1, f"replica {replica.id}")
-        if replica.inherits:
-            found.append("--redis-inherited")
-            if self._listener.port:
-                with suppress(EngineError):
-                    found += ["--redis-also", self._reserve(replica.id)]
-        return found
+        return [*found, "--redis-inherited"] if replica.inherits else found
 
     def _address_of(self, replica: ReplicaInfo) -> str:
-        return self._reserve(replica.port_owner)
-
-    def _reserve(self, number: int) -> str:
         from engine.redis.net.networking import USERS
         from engine.runtime.tcp_ports import reserve_port
 
         assert self._listener is not None
+        number = replica.port_owner
         if number not in self._addresses:
             host, port, *_ = self._listener
             port = _shift_port(port, number - 1, f"replica {number}")
@@ -241,8 +231,6 @@ def gateway_factory(flags: Namespace) -> Callable[[], Gateway] | None:
 
     def create_gateway() -> Gateway:
         from engine.redis.gateway import Gateway
-        from engine.redis.net.networking import USERS
-        from engine.runtime.tcp_ports import parse_address
 
         options: dict[str, Any] = {"redirects": redirects, "awaits_shards": awaits_shards}
         options["is_inherited"] = flags.redis_inherited
@@ -253,13 +241,9 @@ def gateway_factory(flags: Namespace) -> Callable[[], Gateway] | None:
 
             options["listener_factory"] = partial(TlsRespListener, certificate=certificate)
         shared = bool(flags.parent)
-        gateway = Gateway(
+        return Gateway(
             (host, port), others, token=flags.token, reuse_port=shared, users=users, **options
         )
-        if flags.redis_also:
-            with suppress(EngineError):  # another program has taken the port
-                gateway.listener.add_address(parse_address(flags.redis_also, USERS))
-        return gateway
 
     return create_gateway
 

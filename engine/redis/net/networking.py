@@ -202,30 +202,23 @@ class RespListener:
         )
         self.address: tuple[str, int] = self._socket.getsockname()[:2]
         self._epoll = new_poller()
-        self._listening: dict[int, socket.socket] = {}
+        self._is_listening = False
         if listens:
-            self._accept_at(self._socket)
+            self.listen()
 
     def listen(self) -> None:
         """Begin to accept connections at `address`."""
         self._socket.listen(BACKLOG)
-        self._accept_at(self._socket)
-
-    def add_address(self, address: tuple[str, int]) -> None:
-        """Also listen at a port that another process has reserved. Raises EngineError."""
-        self._accept_at(bind_socket(address, USERS, EngineError, reuse_port=True, listen=True))
-
-    def _accept_at(self, listening: socket.socket) -> None:
-        listening.setblocking(False)
-        self._listening[listening.fileno()] = listening
-        self._epoll.register(listening.fileno(), select.POLLIN)
+        self._socket.setblocking(False)
+        self._epoll.register(self._socket.fileno(), select.POLLIN)
+        self._is_listening = True
 
     def stop_listening(self) -> None:
         """Refuse new connections from now on."""
-        while self._listening:
-            fd, listening = self._listening.popitem()
-            self._epoll.unregister(fd)
-            listening.close()
+        if self._is_listening:
+            self._is_listening = False
+            self._epoll.unregister(self._socket.fileno())
+            self._socket.close()
 
     def fileno(self) -> int:
         """Return a file descriptor that is readable when any socket has an event."""
@@ -271,15 +264,15 @@ class RespListener:
         """Do periodic checks, such as closing connections that timed out."""
 
     def _on_other_event(self, fd: int, now: float) -> None:
-        """Handle an event on a socket that belongs to no client. If it is a listening socket,
+        """Handle an event on a socket that belongs to no client. If it is the listening socket,
         accept its new connections."""
-        if fd in self._listening:
-            self._accept(self._listening[fd], now)
+        if fd == self._socket.fileno():
+            self._accept(now)
 
-    def _accept(self, listening: socket.socket, now: float) -> None:
+    def _accept(self, now: float) -> None:
         for _ in range(64):
             try:
-                accepted, _ = listening.accept()
+                accepted, _ = self._socket.accept()
             except OSError:
                 return  # no more connections, or no free file descriptor
             accepted.setblocking(False)

@@ -328,18 +328,17 @@ def test_stop_closes_a_blocked_client_without_a_reply_and_takes_nothing(tmp_path
 # --- ports ----------------------------------------------------------------------------------------
 
 
-def test_replacement_inherits_the_port_and_keeps_that_of_its_id(tmp_path: Path) -> None:
-    port = free_ports(3)
+def test_replacement_inherits_the_port_of_the_first_replica(tmp_path: Path) -> None:
+    port = free_ports(1)
     flags = "--replicas", "1", "--redis", str(port), "--redis-announce", "db.example.org:7000"
     with cluster(tmp_path, *flags) as store:
         assert succeed("kv", "member", "replace", 1, "--cluster", store.dir) == "2\n"
-        assert pid_at(port) == pid_at(port + 1) == store.pids()[2]
-        with socket.create_server((HOST, port + 2)):  # another program has the port of replica 3
-            succeed("kv", "member", "replace", 2, "--cluster", store.dir)
-            assert pid_at(port) == store.pids()[3]
+        assert pid_at(port) == store.pids()[2]
+        succeed("kv", "member", "replace", 2, "--cluster", store.dir)
+        assert pid_at(port) == store.pids()[3]
         store.down()
         assert store.up()["replicas"][0]["redis"] == f"{HOST}:{port}"
-        assert pid_at(port) == pid_at(port + 2) == store.pids()[3]
+        assert pid_at(port) == store.pids()[3]
         assert b"db.example.org:7000@" in ask(port, "cluster", "nodes")
 
 
