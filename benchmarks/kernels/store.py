@@ -36,6 +36,7 @@ from engine.raft.messages import AppendEntries
 from engine.redis.datatypes.keyspace import Keyspace
 from engine.redis.executor.batch import Batch
 from engine.redis.executor.requests import WRITES, Request
+from engine.redis.executor.subscribers import Subscribers
 from engine.redis.executor.tasks import TaskRunner
 from engine.redis.executor.waiters import Waiters
 from engine.redis.lua.process import LuaProcess
@@ -329,7 +330,7 @@ def execute(*lines: bytes) -> Run:
     ]
 
     def run() -> Any:
-        runner = TaskRunner(Keyspace(machine, 1, 1, ID_MIN), lua, len, {})
+        runner = TaskRunner(Keyspace(machine, 1, 1, ID_MIN), lua, Subscribers(), None)
         request = Request(Link(0, 0), (1, WRITES, SESSIONS[0], 1, tasks, {}), 1)
         batch = Batch(runner, deque([request]), Waiters(), 1, int, 1)
         return (request.answer, batch.effects(True)) if batch.advance() else None

@@ -145,7 +145,6 @@ def rate_target(what: str, ours: float, redis: float, bound: float | None, note:
 class Turn(NamedTuple):
     per_second: float
     cpu_ms: float
-    tryagain: float
     generator_cores: float
 
 
@@ -153,7 +152,7 @@ def run_commands(options: Options, work: Path, *commands: Sequence[str]) -> list
     """Load the store and Redis with these commands, each on connections of its own.
 
     Return one `Turn` for each server, with the figures of the last command: medians over the
-    rounds, but the total of the replies TRYAGAIN.
+    rounds.
     """
     program = build_c(work / "redis_load", PEERS / "redis_load.c")
 
@@ -165,13 +164,11 @@ def run_commands(options: Options, work: Path, *commands: Sequence[str]) -> list
         result = json.loads(subprocess.check_output([str(program), *map(str, sizes), *requests]))
         cpu, done = server.cpu_seconds() - before, result["done"][-1]
         cpu_ms, cores = 1000 * cpu / max(done, 1), result["cpu"] / options.seconds
-        return Turn(done / options.seconds, cpu_ms, result["tryagain"], cores)
+        return Turn(done / options.seconds, cpu_ms, cores)
 
     with servers(options, work, replicated=True) as pair:
         results = in_turns(pair, 1 + options.rounds, measure)  # new replicas prepare their logs
-    medians = [Turn(*map(median, zip(*turns[1:], strict=True))) for turns in results]
-    refused = [sum([turn.tryagain for turn in turns]) for turns in results]
-    return [one._replace(tryagain=count) for one, count in zip(medians, refused, strict=True)]
+    return [Turn(*map(median, zip(*turns[1:], strict=True))) for turns in results]
 
 
 def one_list(options: Options, work: Path) -> Iterator[Target]:
@@ -186,7 +183,6 @@ def script(options: Options, work: Path) -> Iterator[Target]:
     text = f"CPU time of a script that takes an ID ({ours.per_second:,.0f} per second; Redis: "
     text += f"{redis.cpu_ms:.3f} ms, {redis.per_second:,.0f} per second)"
     yield Target(text, ours.cpu_ms, 0.5, "ms")
-    yield Target("its replies TRYAGAIN", ours.tryagain, 0, "replies")
 
 
 # --- libraries ------------------------------------------------------------------------------------

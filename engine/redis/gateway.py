@@ -176,8 +176,6 @@ class Gateway:
             "clients": len(self.listener.clients),
             "commands": self.commands,
             **self.listener.counts,
-            "leases": 0,  # scripts written for 0.2 read these two
-            "revoked": 0,
             **self.store.forwarder.counts,
             **self.store.lua.counts,
             **self.pubsub.counts,

@@ -24,14 +24,12 @@ NO_DISK_SPACE = (
     b"-MISCONF No space left on the disks of too many replicas; nothing was executed. Writes "
     b"resume when there is space\r\n"
 )
-PARTLY_WRITTEN = "UNKNOWN only some of the keys may have been written; repeat the command"
-NEEDS_UPGRADE = (
-    b"-ERR this needs a newer release on all replicas of the group, and all must have answered "
-    b"since: run `engine kv upgrade`, and start or remove replicas that are down\r\n"
+LEVEL_TOO_LOW = (
+    b"-ERR the store serves no Redis commands until its format level has risen, which needs all "
+    b"replicas: start those that `engine kv status` shows as down, or replace them with "
+    b"`engine kv member replace ID`\r\n"
 )
 CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot"
-TRY_AGAIN = "TRYAGAIN other clients keep writing these keys; nothing was executed"
-
 
 REPLY_BYTES_MAX = 64 << 20
 """Maximal size of a reply that the gateway assembles from several reads, such as that to a long
@@ -194,9 +192,6 @@ STORE_ERRORS: dict[tuple[object, ...], str] = {
         f"({over_limit('it', None, commands.READ_BYTES_MAX)})"
     ),
     (commands.TOO_MANY, "sessions"): "OOM the store has too many sessions{}; nothing was executed",
-    (commands.TOO_MANY, "leases"): (
-        "OOM the store has too many expiring keys{}; nothing was executed"
-    ),
 }
 """Redis error messages for the store's refusals, by result code and detail. `{}` marks where the
 actual size and the limit are inserted."""

@@ -46,7 +46,6 @@ SNAPSHOT_OVERDUE = "snapshot_overdue_seconds"
 FSYNC_DESCRIPTION = "Time that a sync of the log to disk took."
 COUNTERS_AS_GAUGES = {
     "redis_clients": ("redis_connected_clients", "Redis clients that are connected."),
-    "redis_leases": ("redis_tracked_leases", "Leases of expiring keys that the gateway tracks."),
     "redis_port": ("redis_listen_port", "Port for Redis clients."),
 }
 """Entries of `Status.counters` that are really current values, each with the name and help text of

@@ -16,7 +16,6 @@ from fake_replica import FakeReplica
 from raw_redis_client import RawRedisClient
 from support import import_or_skip
 
-from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.state.state_machine import KvStateMachine
 from engine.redis import users
@@ -62,10 +61,10 @@ class UserFile:
 class InProcessGateway:
     """Serves until `close`; `machine` has the stored data."""
 
-    def __init__(self, level: int = CURRENT_LEVEL, **options: Any) -> None:
+    def __init__(self, **options: Any) -> None:
         self.machine = KvStateMachine()
         self.handler = KvRequestHandler(self.machine, lambda reason: None)
-        self.replica: Any = FakeReplica(self.handler, time.monotonic_ns, level)
+        self.replica: Any = FakeReplica(self.handler, time.monotonic_ns)
         self.gateway = Gateway((LOCALHOST, 0), dict, **options)
         self.gateway.attach(self.replica)
         self.listener = self.gateway.listener

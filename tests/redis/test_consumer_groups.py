@@ -10,13 +10,13 @@ import pytest
 from simulated_store import SHARDS, TICK, SimulatedStore
 
 from engine.kv.containers import ID_MIN
-from engine.kv.format_level import EFFECTS_LEVEL, FIRST_LEVEL, QUEUES_LEVEL
+from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.sharding import shard_of
 from engine.kv.state.state_machine import KvStateMachine
 from engine.redis.commands.command_table import find_command
 from engine.redis.datatypes import keyspace, stream_consumers, streams
 from engine.redis.datatypes.keyspace import ANY_SLOT, Keyspace
-from engine.redis.replies import NEEDS_UPGRADE, NULL_ARRAY, CommandError
+from engine.redis.replies import NULL_ARRAY, CommandError
 from engine.sansio import SECOND
 
 NOW, SIZE = 1_800_000_000_000, 300
@@ -38,7 +38,7 @@ def space():
     """A keyspace with the stream `s` from 1 to 2 * `SIZE`. The first half is pending in the group
     `g`, at the consumer `a`."""
     state = KvStateMachine()
-    state.format_level = QUEUES_LEVEL
+    state.format_level = CURRENT_LEVEL
     space = Keyspace(state, NOW, 0, ID_MIN)
     run(space, "xgroup create s g 0 mkstream")
     for number in range(1, 2 * SIZE + 1):
@@ -206,22 +206,3 @@ def test_group_and_its_waiting_consumer_follow_a_shard():
         assert ids_in(waiter.run()) == [2]
         assert ids_in(store.run("xpending s g - + 10")) == [1, 2]
         assert store.run("xreadgroup group g a streams s b > >").startswith(b"-CROSSSLOT")
-
-
-def test_group_is_refused_until_the_level_has_risen():
-    with SimulatedStore(level=EFFECTS_LEVEL) as store:
-        store.run("xadd s 1 a b")
-        for key in ("s", "new"):
-            assert store.run(f"xgroup create {key} g 0 mkstream") == NEEDS_UPGRADE
-        assert store.run("exists new", "xinfo groups s") == b":0\r\n*0\r\n"
-        assert store.run("xreadgroup group g a streams s >").startswith(b"-NOGROUP")
-        store.replica.raise_level()
-        assert store.run("xgroup create s g 0") == OK
-
-
-def test_first_group_of_a_new_store_waits_for_the_level():
-    with SimulatedStore(level=FIRST_LEVEL) as store:
-        store.client.send("xgroup create s g $ mkstream")
-        let_pass(store, 10 * TICK)
-        store.replica.raise_level()
-        assert store.run() == OK

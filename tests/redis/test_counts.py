@@ -5,8 +5,6 @@ from __future__ import annotations
 import pytest
 from simulated_store import KEYS, TICK, SimulatedStore
 
-from engine.kv.format_level import EFFECTS_LEVEL
-from engine.redis.executor import feeds, tasks
 from engine.redis.store.subscriber_reports import NAMES_MAX
 from engine.sansio import SECOND
 
@@ -56,18 +54,11 @@ def test_subscribers_of_a_silent_gateway_do_not_count_until_it_is_back(store):
     store.run_until(lambda: counts(store) == [1, 1, 1, 1])
 
 
-def test_gateway_counts_its_own_subscribers_under_a_leader_of_0_3(monkeypatch):
-    pack, run = feeds.msgpack.packb, tasks.TaskRunner._run_without_keys
-    old_feeds = type("Old", (), {"packb": lambda answer: pack((answer[0], answer[1][:3]))})
-    monkeypatch.setattr(feeds, "msgpack", old_feeds)
-    monkeypatch.setattr(
-        tasks.TaskRunner,
-        "_run_without_keys",
-        lambda self, name, args: run(self, name.replace("pubsub", "unknown"), args),
-    )
-    store = SimulatedStore(level=EFFECTS_LEVEL)
-    store.connect().run("subscribe c")
-    assert store.run("publish c x", "pubsub numsub c") == b":1\r\n*2\r\n$1\r\nc\r\n:1\r\n"
+def test_info_lists_no_empty_database(store):
+    store.run("select 3", "set a v")
+    assert store.run("info keyspace").split()[1:] == [
+        b"#", b"Keyspace", b"db3:keys=1,expires=0,avg_ttl=0"
+    ]  # fmt: skip
 
 
 def test_info_has_the_databases_of_all_groups(store):

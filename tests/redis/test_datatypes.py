@@ -10,7 +10,7 @@ import pytest
 from kv.machine_requests import apply
 
 from engine.kv import commands, containers
-from engine.kv.format_level import EFFECTS_LEVEL
+from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.state.state_machine import KvStateMachine
 from engine.redis.datatypes import hashes, keys, keyspace, list_rows, lists, sets, strings
 from engine.redis.datatypes.arguments import parse_float, parse_timeout
@@ -31,7 +31,7 @@ class Store:
 
     def __init__(self):
         self.machine = KvStateMachine()
-        self.machine.format_level = EFFECTS_LEVEL
+        self.machine.format_level = CURRENT_LEVEL
         self.now, self.next_id = NOW, containers.ID_MIN
         self.writes = []
 
@@ -149,7 +149,7 @@ def test_growth_is_what_the_effects_add(store, size):
     transaction = [[b"hset", key, *numbered(2 * size)] for key in (b"old", b"new")]
     for args in transaction:
         hashes.hset(space, args)
-    growth = space.growth()[0]
+    growth = space.growth()
     store.run(transaction)
     assert growth == store.machine.size - before
 
@@ -248,15 +248,12 @@ def test_a_blocking_command_names_the_keys_that_it_waits_for(store):
         ("hrandfield h -1000000000000000000 withvalues", "may read at most 2,000,000 members"),
         ("hrandfield h -100000 withvalues", "bytes: work in parts"),
         ("setrange k 500000000 x", "the value is longer than the store allows"),
-        ("sunionstore t s", "may change at most 3 members"),
-        ("lpush l a b c d", "may change at most 3 members"),
     ],
 )
-def test_a_limit_undoes_the_whole_transaction(store, monkeypatch, line, error):
+def test_a_limit_undoes_the_whole_transaction(store, line, error):
     store("sadd s a b c d")
     store("hset h f", b"v" * 10_000)
     store("rpush l a b")
-    monkeypatch.setattr(keyspace, "CHANGES_MAX", 3)
     (reply,) = store.run([[b"rpop", b"l"], line.encode().split()])
     assert error in reply
     assert store.writes == []

@@ -12,7 +12,6 @@ from raw_redis_client import RawRedisClient, encode_command
 from simulated_store import SimulatedStore
 from support import import_or_skip
 
-from engine.kv.format_level import CURRENT_LEVEL, FIRST_LEVEL
 from engine.redis import replies
 from engine.redis.commands import scan
 from engine.redis.commands.scan import ScanCommands
@@ -21,7 +20,6 @@ from engine.redis.executor.tasks import TaskRunner
 from engine.redis.internal_errors import INTERNAL_ERROR
 from engine.redis.lua import process as lua_process
 from engine.redis.store import divided_command
-from engine.redis.store.fallback import Fallback
 from engine.runtime import stderr_log
 
 OK = b"+OK\r\n"
@@ -67,10 +65,9 @@ def test_write_beyond_a_limit_sets_no_key(
     assert not any(machine.info().keys for machine in store.machines)
 
 
-@pytest.mark.parametrize("level", [FIRST_LEVEL, CURRENT_LEVEL])
 @pytest.mark.parametrize("limits", [{"value_bytes": 10}, {"state_bytes": 500}])
-def test_refused_command_does_not_fail_others_in_its_batch(level: int, limits: Any) -> None:
-    store = SimulatedStore(level=level)
+def test_refused_command_does_not_fail_others_in_its_batch(limits: Any) -> None:
+    store = SimulatedStore()
     store.set_limits(**limits)
     first, refused, last = store.run("incr c", f"append k {'x' * 999}", "incr c").splitlines()
     assert (first, refused[:1], last) == (b":1", b"-", b":2")
@@ -101,18 +98,16 @@ def test_full_store_allows_what_needs_no_space() -> None:
     ]
 
 
-@pytest.mark.parametrize("level", [FIRST_LEVEL, CURRENT_LEVEL])
-def test_oversized_reply_is_refused_and_nothing_is_written(level: int) -> None:
-    store = SimulatedStore(level=level)
+def test_oversized_reply_is_refused_and_nothing_is_written() -> None:
+    store = SimulatedStore()
     store.run(["set", "k", bytes(1 << 20)])
     lines = store.run("multi", "set other x", *["get k"] * 65, "exec", "incr c").splitlines()
     assert lines[-2:] == [b"-" + replies.TASK_REPLY_TOO_LONG.encode(), b":1"]
     assert store.run("exists other") == b":0\r\n"
 
 
-@pytest.mark.parametrize("level", [FIRST_LEVEL, CURRENT_LEVEL])
-def test_large_mset_and_del_reach_all_keys(level: int) -> None:
-    store = SimulatedStore(sharded=True, level=level)
+def test_large_mset_and_del_reach_all_keys() -> None:
+    store = SimulatedStore(sharded=True)
     assert store.run([b"mset", *pairs(900, b"v")]) == OK
     assert store.run([b"mget", *keys(900)]) == b"*900\r\n" + b"$1\r\nv\r\n" * 900
     assert store.run([b"del", *reversed(keys(2000)), *keys(5)]) == b":900\r\n"
@@ -172,28 +167,28 @@ SCRIPT = ("eval", "return redis.call('get', KEYS[1])", "1", "n")
 
 
 @pytest.mark.parametrize(
-    ("level", "owner", "name", "command"),
+    ("owner", "name", "command"),
     [
-        (CURRENT_LEVEL, ScanCommands, "_parse_options", ("scan", "0")),
-        (CURRENT_LEVEL, scan, "matching_keys", ("keys", "*")),
-        (CURRENT_LEVEL, Keyspace, "end_command", ("incr", "n")),
-        (CURRENT_LEVEL, TaskRunner, "_serve_script", SCRIPT),
-        (CURRENT_LEVEL, lua_process, "_Child", SCRIPT),
-        (FIRST_LEVEL, Fallback, "_commit", ("incr", "n")),
+        (ScanCommands, "_parse_options", ("scan", "0")),
+        (scan, "matching_keys", ("keys", "*")),
+        (Keyspace, "end_command", ("incr", "n")),
+        (TaskRunner, "_serve_script", SCRIPT),
+        (lua_process, "_Child", SCRIPT),
+        (lua_process, "_Child", ("script", "load", "return 1")),
     ],
-    ids=["command", "response", "task", "script", "lua-start", "fallback"],
+    ids=["command", "response", "task", "script", "lua-start", "load"],
 )
 def test_exception_fails_only_its_command(
-    capfd: pytest.CaptureFixture[str], level: int, owner: Any, name: str, command: tuple[str, ...]
+    capfd: pytest.CaptureFixture[str], owner: Any, name: str, command: tuple[str, ...]
 ) -> None:
     """If it is raised at the gateway, the state of the connection cannot be trusted."""
 
     def fail(*_: Any) -> None:
         raise KeyError("secret key")
 
-    if command == SCRIPT:
+    if command[0] in ("eval", "script"):
         import_or_skip("lupa", "test")
-    with InProcessGateway(level) as gateway:
+    with InProcessGateway() as gateway:
         with RawRedisClient(gateway.address) as client, pytest.MonkeyPatch.context() as patch:
             patch.setattr(stderr_log, "REPEAT_SECONDS", 0)
             patch.setattr(owner, name, fail)

@@ -102,6 +102,7 @@ def test_read_without_response_fails_as_not_done(store: SimulatedStore, name: st
 
 def test_next_write_frame_has_all_pending_writes() -> None:
     store = SimulatedStore()
+    store.run("get k")  # the first command probes the store
     first = send(store, "set k 1")
     store.connect().send("set k 2", "set k 2")
     store.connect().send("set k 2")

@@ -1,9 +1,10 @@
-"""Ranges of rows and keys in the effects of format level 4, compared with those of level 3, which
-name each row."""
+"""Ranges of rows and keys in the effects of Redis commands, compared with effects that name each
+row."""
 
 from __future__ import annotations
 
 import random
+from unittest.mock import patch
 
 import msgpack
 import pytest
@@ -16,12 +17,12 @@ from support import import_or_skip
 
 from engine.kv import commands
 from engine.kv.containers import ID_MIN, SORTED_SET
-from engine.kv.format_level import EFFECTS_LEVEL, QUEUES_LEVEL
+from engine.kv.format_level import CURRENT_LEVEL, EFFECTS_LEVEL
 from engine.kv.state import row_table
 from engine.kv.state.state_machine import KvStateMachine
 from engine.redis.commands.command_table import BY_WORD
 from engine.redis.datatypes import keyspace, lists
-from engine.redis.datatypes.keyspace import AbortError, Keyspace
+from engine.redis.datatypes.keyspace import Container, Keyspace
 from engine.redis.executor import tasks
 from engine.redis.lua import process as lua_process
 from engine.redis.replies import TASK_REPLY_TOO_LONG, CommandError
@@ -39,9 +40,9 @@ READ = ["lrange l 0 -1", "zrange z 0 -1 withscores", "zrange z - + bylex", "xran
 class Store:
     """State machine with a list, a sorted set and a stream."""
 
-    def __init__(self, level):
+    def __init__(self):
         self.machine, self.next_id = KvStateMachine(), ID_MIN
-        self.machine.format_level = level
+        self.machine.format_level = CURRENT_LEVEL
         self.run(*FILL)
 
     def begin(self):
@@ -96,14 +97,19 @@ def random_line(rng):
     )
 
 
-def compare_levels(seed):
-    rng, old, new = random.Random(seed), Store(EFFECTS_LEVEL), Store(QUEUES_LEVEL)
-    snapshot, content = new.machine.export_chunks(), new.run(*READ)
+def call_without_ranges(space, line):
+    with patch.object(Container, "remove_as_range", lambda *_: False):
+        return call(space, line)
+
+
+def compare_with_single_rows(seed):
+    rng, plain, ranged = random.Random(seed), Store(), Store()
+    snapshot, content = ranged.machine.export_chunks(), ranged.run(*READ)
     for _ in range(3):
-        spaces, savepoints = (old.begin(), new.begin()), None
+        spaces, savepoints = (plain.begin(), ranged.begin()), None
         for _ in range(25):
             line, event = random_line(rng), rng.randrange(12)
-            assert call(spaces[0], line) == call(spaces[1], line), line
+            assert call_without_ranges(spaces[0], line) == call(spaces[1], line), line
             if event == 0:
                 savepoints = [space.savepoint() for space in spaces]
             elif event == 1 and savepoints:
@@ -111,13 +117,13 @@ def compare_levels(seed):
                     space.roll_back(savepoint)
             elif event in (2, 3):
                 spaces[1].suspend()
-                new.machine.check()
+                ranged.machine.check()
                 spaces[1].resume()
-        assert old.commit(spaces[0]) == new.commit(spaces[1]) == commands.OK
-        assert old.run(*READ) == new.run(*READ)
-    new.machine = KvStateMachine()
-    new.machine.restore(filter(None, snapshot))
-    assert new.run(*READ) == content
+        assert plain.commit(spaces[0]) == ranged.commit(spaces[1]) == commands.OK
+        assert plain.run(*READ) == ranged.run(*READ)
+    ranged.machine = KvStateMachine()
+    ranged.machine.restore(filter(None, snapshot))
+    assert ranged.run(*READ) == content
 
 
 @pytest.fixture
@@ -130,7 +136,7 @@ def _short_ranges(monkeypatch):
 @pytest.mark.usefixtures("_short_ranges")
 @pytest.mark.parametrize("seed", range(15))
 def test_ranges_have_the_effect_of_their_rows(seed):
-    compare_levels(seed)
+    compare_with_single_rows(seed)
 
 
 @pytest.mark.usefixtures("_short_ranges")
@@ -144,7 +150,7 @@ def test_comparison_finds_effects_without_rows_that_are_back_at_their_value(monk
 
     monkeypatch.setattr(Keyspace, "_undo_in_order", planted)
     with pytest.raises(AssertionError):
-        list(map(compare_levels, range(15)))
+        list(map(compare_with_single_rows, range(15)))
 
 
 @pytest.mark.parametrize(
@@ -159,15 +165,13 @@ def test_comparison_finds_effects_without_rows_that_are_back_at_their_value(monk
         "xtrim s maxlen 5",
     ],
 )
-def test_removal_needs_level_4_to_be_short_and_unlimited(monkeypatch, line):
-    old, new = Store(EFFECTS_LEVEL), Store(QUEUES_LEVEL)
-    monkeypatch.setattr(keyspace, "CHANGES_MAX", 50)
-    new.run(line)
-    assert len(msgpack.packb(new.effects)) < 200
-    frame = commands.pack_frame(1, commands.request(b"", 1, new.effects))
-    assert old.machine.apply(commands.pack_entry(1, 0, [(1, frame)])) == [b""]
-    with pytest.raises(AbortError, match=r"at most 50 members \(half as many .*kv upgrade"):
-        old.run(line)
+def test_large_removal_is_logged_as_a_range_which_level_3_ignores(line):
+    store, at_level_3 = Store(), Store().machine
+    store.run(line)
+    assert len(msgpack.packb(store.effects)) < 200
+    at_level_3.format_level = EFFECTS_LEVEL
+    frame = commands.pack_frame(1, commands.request(b"", 1, store.effects))
+    assert at_level_3.apply(commands.pack_entry(1, 0, [(1, frame)])) == [b""]
 
 
 @pytest.mark.parametrize(
@@ -179,7 +183,7 @@ def test_removal_needs_level_4_to_be_short_and_unlimited(monkeypatch, line):
     ],
 )
 def test_listed_keys_are_guarded_as_a_range(writes, holds):
-    store = Store(QUEUES_LEVEL)
+    store = Store()
     store.run("mset k1 v k2 v")
     space = store.begin()
     call(space, "rename k2 k0")
@@ -200,7 +204,7 @@ def test_long_reply_is_refused_before_it_is_encoded(monkeypatch, line):
 
 
 def test_last_removal_of_a_batch_leaves_the_rows_to_its_entry():
-    store = Store(QUEUES_LEVEL)
+    store = Store()
     space, size = store.begin(), store.machine.size
     assert call(space, "zremrangebyrank z 0 149") == 150
     assert (call(space, "llen l"), store.machine.size) == (SIZE, size)
@@ -255,7 +259,7 @@ def test_repetitions_of_a_slow_read_do_not_run(monkeypatch):
     ],
 )
 def test_range_that_no_command_writes_is_applied_or_dropped(ranges, is_valid):
-    machine = Store(QUEUES_LEVEL).machine
+    machine = Store().machine
     write = b"z", SORTED_SET, machine.key_table.value(b"z"), 0, 0, (), (), ranges
     frame = commands.pack_frame(1, commands.request(b"", 1, effects(write)))
     assert any(machine.apply(commands.pack_entry(1, 0, [(1, frame)]))) == is_valid

@@ -6,7 +6,6 @@ import pytest
 from simulated_store import KEYS, TICK, SimulatedStore
 from support import needs_linux
 
-from engine.kv.format_level import EFFECTS_LEVEL
 from engine.redis.executor import requests
 from engine.redis.store.in_flight_frame import FRAME_TIMEOUT
 from engine.sansio import SECOND
@@ -304,12 +303,9 @@ def test_key_of_another_kind_is_left_alone(store):
     assert store.run(f"get {A}") == b"$4\r\ntext\r\n"
 
 
-@pytest.mark.parametrize(
-    ("pop", "level"), [(f"multi;lpop {A};incr {B};exec", 4), (f"lpop {A}", EFFECTS_LEVEL)]
-)
-def test_pop_beside_other_writes_or_before_an_upgrade_stays(pop, level):
-    store = SimulatedStore(gateways=2, level=level)
+def test_pop_beside_other_writes_stays():
+    store = SimulatedStore(gateways=2)
     store.run(LIST)
-    pop_at_gateway_that_dies(store, pop)
+    pop_at_gateway_that_dies(store, f"multi;lpop {A};incr {B};exec")
     run_for(store, 5)
     assert length(store) == 3

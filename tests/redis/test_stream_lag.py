@@ -10,7 +10,7 @@ from support import ci_or_full
 from test_consumer_groups import NOW, run
 
 from engine.kv.containers import ID_MIN
-from engine.kv.format_level import QUEUES_LEVEL
+from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.state.state_machine import KvStateMachine
 from engine.redis.datatypes.keyspace import Keyspace
 
@@ -21,7 +21,7 @@ READ_ONE, READ_ALL = "xreadgroup group g c count 1 streams s >", "xreadgroup gro
 def space():
     """A keyspace with the stream `s` from 1 to 5, of which the group `g` has read the first."""
     state = KvStateMachine()
-    state.format_level = QUEUES_LEVEL
+    state.format_level = CURRENT_LEVEL
     space = Keyspace(state, NOW, 0, ID_MIN)
     run(space, "xgroup create s g 0 mkstream")
     for number in range(1, 6):

@@ -1,8 +1,8 @@
 /* Load generator for any Redis commands: redis_load PORT SECONDS CLIENTS REPLIES REQUEST...
  *
  * Each REQUEST is RESP with REPLIES commands, and has CLIENTS connections that send it again when
- * all its replies have arrived. Prints JSON: the requests of each kind that have succeeded, the
- * replies TRYAGAIN, and its own CPU seconds. Any other error ends the run.
+ * all its replies have arrived. Prints JSON: the requests of each kind that have succeeded, and its
+ * own CPU seconds. An error ends the run.
  */
 #include <arpa/inet.h>
 #include <netinet/tcp.h>
@@ -68,7 +68,7 @@ int main(int argc, char **argv) {
     if (argc <= FIRST_REQUEST) fail("usage: PORT SECONDS CLIENTS REPLIES REQUEST...");
     char **requests = argv + FIRST_REQUEST;
     int kinds = argc - FIRST_REQUEST, count = kinds * atoi(argv[3]), poller = epoll_create1(0);
-    long replies = atol(argv[4]), refused = 0, *done = calloc((size_t)kinds, sizeof *done);
+    long replies = atol(argv[4]), *done = calloc((size_t)kinds, sizeof *done);
     Client *clients = calloc((size_t)count, sizeof *clients);
     if (!done || !clients) fail("no memory");
     for (int i = 0; i < count; i++) {
@@ -88,14 +88,13 @@ int main(int argc, char **argv) {
             if (size <= 0) fail("a connection was closed, or a reply is too long");
             text[client->size += (size_t)size] = 0;
             if (!skip_replies(text, text + client->size, replies)) continue;
-            if (*text != '-') done[client->kind]++;
-            else if (strncmp(text, "-TRYAGAIN", 9) == 0) refused++;
-            else fail(text);
+            if (*text == '-') fail(text);
+            done[client->kind]++;
             send_request(client, requests[client->kind]);
         }
     }
     printf("{\"done\": [");
     for (int kind = 0; kind < kinds; kind++) printf("%s%ld", kind ? ", " : "", done[kind]);
-    printf("], \"tryagain\": %ld, \"cpu\": %f}\n", refused, seconds_of(CLOCK_PROCESS_CPUTIME_ID));
+    printf("], \"cpu\": %f}\n", seconds_of(CLOCK_PROCESS_CPUTIME_ID));
     return 0;
 }

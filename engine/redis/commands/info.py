@@ -7,7 +7,6 @@ from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING
 
 from engine import __version__
-from engine.kv.format_level import QUEUES_LEVEL
 from engine.redis.databases import DATABASES
 from engine.redis.datatypes.command import Args
 from engine.redis.executor.figures import Figures, database_figures
@@ -36,9 +35,8 @@ def run_info(gateway: CommandGateway, client: Client, args: Args) -> None:
     connections, now = store.connections, store.clock()
     reachable = {group for group in connections.all_groups if connections.leader_of(group, now)}
     groups = reachable & {connections.own_group} if store.nodes else reachable
-    has_level = gateway.request_handler.store.format_level >= QUEUES_LEVEL
     is_needed = _has_section(args, "Keyspace") or _has_section(args, "Memory")
-    if not (is_needed and has_level and groups):
+    if not (is_needed and groups):
         gateway.reply(client, format_info(gateway, args, by_group, with_role=with_role))
         return
 
@@ -96,7 +94,7 @@ def _databases(groups: Collection[Figures]) -> dict[str, object]:
     lines: dict[str, object] = {}
     for number in range(DATABASES):
         keys, expires = map(sum, zip(*[group.databases[number] for group in groups], strict=True))
-        if keys or not number:  # programs written for 0.3 expect database 0
+        if keys:
             lines[f"db{number}"] = f"keys={keys},expires={expires},avg_ttl=0"
     return lines
 

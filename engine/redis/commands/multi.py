@@ -10,7 +10,6 @@ from engine.redis import replies
 from engine.redis.commands.command_table import EVAL_COMMANDS
 from engine.redis.commands.connection_commands import run_connection_command
 from engine.redis.datatypes.command import Args, Command
-from engine.redis.datatypes.keyspace import KEYS_MAX
 from engine.redis.executor.deliveries import POPS
 from engine.redis.executor.requests import Result
 from engine.redis.replies import OK, CommandError, EncodedReply, Reply, check_limit, encode_reply
@@ -27,8 +26,9 @@ FORBIDDEN_IN_MULTI = {
     "subscribe", "psubscribe", "unsubscribe", "punsubscribe", "sentinel",
 }  # fmt: skip
 _COUNTING = "publish", "pubsub"
-QUEUED_MAX = 50_000
 _NO_WRITES = "select", "pubsub"
+QUEUED_MAX = 50_000
+WATCHED_KEYS_MAX = 20_000
 QUEUED_BYTES_MAX = 8 << 20
 """Maximal total size of the commands and scripts in one transaction, which must fit into one
 request frame."""
@@ -164,7 +164,7 @@ def watch(gateway: CommandGateway, client: Client, args: Args) -> None:
     database = client.database
     keys = [key for key in dict.fromkeys(args[1:]) if (database, key) not in client.watched]
     all_keys = [*[key for _, key in client.watched], *keys]
-    check_limit("a connection may watch", len(all_keys), KEYS_MAX, "keys")
+    check_limit("a connection may watch", len(all_keys), WATCHED_KEYS_MAX, "keys")
     check_limit("watched keys may have", words_size(all_keys), QUEUED_BYTES_MAX // 4, "bytes")
     if not keys:
         gateway.reply(client, OK)

@@ -8,25 +8,16 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from engine.kernels.request_frames import slot_of
-from engine.kv.format_level import EFFECTS_LEVEL
 from engine.redis.commands.client_commands import help_reply
 from engine.redis.commands.sentinel import EVENT_CHANNELS
 from engine.redis.datatypes.command import Args
 from engine.redis.datatypes.keyspace import ANY_SLOT
 from engine.redis.datatypes.patterns import PATTERN_BYTES_MAX, compile_glob
 from engine.redis.executor.requests import COUNTS_SUBSCRIBERS, Result
-from engine.redis.executor.subscribers import CHANNELS, PATTERNS, describe_subscribers
-from engine.redis.replies import (
-    NEEDS_UPGRADE,
-    CommandError,
-    EncodedReply,
-    Push,
-    check_limit,
-    encode_reply,
-)
+from engine.redis.executor.subscribers import CHANNELS, PATTERNS
+from engine.redis.replies import CommandError, EncodedReply, Push, check_limit, encode_reply
 from engine.redis.store.jobs import Job, Pipeline, words_size
 from engine.redis.store.message_feeds import MessageFeeds
-from engine.redis.store.store_part import StorePart
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
@@ -48,9 +39,6 @@ HELP = {
     "HELP": "Print this help.",
 }
 _PREFIXES = b"", b"p"
-_NOT_AT_THE_LEADER = b"-ERR This Redis command is not allowed from script\r\n"
-"""Error with which a leader of a release before 0.4 answers PUBSUB. The gateway then answers from
-its own subscribers."""
 
 
 class PubSub:
@@ -86,14 +74,11 @@ class PubSub:
         check_limit("a subscription may have", max(map(len, args)), PATTERN_BYTES_MAX, "bytes")
         count = client.subscription_count + len(args) - 1
         check_limit("a connection may have", count, SUBSCRIPTIONS_MAX, "subscriptions")
-        is_ready, parts = False, list[StorePart]()
+        is_ready = False
 
         def on_ready(error: bytes) -> None:
             nonlocal is_ready
             is_ready = True
-            levels = [part.level for part in parts if part.probed_until]
-            if error and min([gateway.request_handler.store.format_level, *levels]) < EFFECTS_LEVEL:
-                error = NEEDS_UPGRADE
             names = () if error or client.stream.closed else args[1:]
             reply = EncodedReply(error or b"".join([self._add(kind, client, one) for one in names]))
             self._after_change(client)
@@ -104,13 +89,6 @@ class PubSub:
 
         self._feeds.start(on_ready, gateway.store.clock())
         client.busy = not is_ready
-        if client.busy and (state := gateway.store.connections.state) is not None:
-            # A group of release 0.2 ignores the poll for messages, as if it were down. Read each
-            # group's format level to tell the two cases apart.
-            shards = {owner: shard for shard, owner in enumerate(state.configuration.owners)}
-            parts += map(gateway.store.part, shards.values())
-            for part in parts:
-                part.probe(lambda error: None)
 
     def _add(self, kind: int, client: Client, name: bytes) -> bytes:
         client.subscriptions[kind][name] = None
@@ -194,20 +172,13 @@ class PubSub:
     def complete_reply(self, args: Args, reply: bytes, resp3: bool) -> bytes:
         """Return the reply for a client's PUBLISH or PUBSUB, given the leader's `reply`. The count
         of PUBLISH is raised to at least this gateway's own subscribers, which a new leader may not
-        know yet. The gateway answers PUBSUB HELP itself, and any other PUBSUB if the leader's
-        release is too old for it."""
+        know yet. The gateway answers PUBSUB HELP itself."""
         if args[0].lower() == b"publish":
             own = sum([len(clients) for _, clients in self._receivers(args[1])])
             return b":%d\r\n" % own if reply.startswith(b":") and own > int(reply[1:]) else reply
         if args[1].upper() == b"HELP" and len(args) == 2:
             return encode_reply(help_reply("PUBSUB", HELP), resp3)
-        if reply != _NOT_AT_THE_LEADER:
-            return reply
-        counts = {name: len(clients) for name, clients in self._subscribers[CHANNELS].items()}
-        try:
-            return encode_reply(describe_subscribers(args, counts, self._globs), resp3)
-        except CommandError as error:
-            return encode_reply(error, resp3)
+        return reply
 
     # --- messages ---------------------------------------------------------------------------------
 

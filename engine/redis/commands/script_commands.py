@@ -7,7 +7,7 @@ script runs in the Lua process.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from engine.redis.commands.client_commands import help_reply
@@ -15,11 +15,14 @@ from engine.redis.commands.command_table import unknown_subcommand
 from engine.redis.commands.scripts import SCRIPTS, find_known_script, script_digest
 from engine.redis.datatypes.arguments import parse_integer
 from engine.redis.datatypes.command import Args, Command
-from engine.redis.datatypes.keyspace import ANY_SLOT, NO_SLOT
+from engine.redis.datatypes.keyspace import NO_SLOT, AbortError
 from engine.redis.executor.requests import Result
-from engine.redis.replies import OK, CommandError, EncodedReply, Reply
-from engine.redis.store.fallback import Fallback
+from engine.redis.internal_errors import report_exception
+from engine.redis.lua.process import POLL_INTERVAL, LuaProcess
+from engine.redis.lua.protocol import LuaCall
+from engine.redis.replies import OK, CommandError, EncodedReply, Reply, encode_error
 from engine.redis.store.jobs import Job, words_size
+from engine.sansio import NEVER, Nanos
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
@@ -71,6 +74,34 @@ class ScriptCache:
 
     def discard(self, digest: str) -> None:
         self._bytes -= len(self._texts.pop(digest, b""))
+
+
+class _Compilation:
+    """Compilation of a script for SCRIPT LOAD, in the replica's own Lua process, so that it needs
+    no leader. `on_done` receives the encoded reply. The class implements
+    `engine.redis.store.forwarder.Sender`."""
+
+    def __init__(self, lua: LuaProcess, call: LuaCall, on_done: Callable[[bytes], None]) -> None:
+        self._lua, self._on_done = lua, on_done
+        self._steps = lua.run(call, serve=lambda *_: b"", undo=lambda: None)  # it runs no command
+        self._due_at: Nanos = 0
+
+    def due_at(self, now: Nanos) -> Nanos:
+        return self._due_at
+
+    def send_due(self, now: Nanos) -> None:
+        self._lua.wait_until, self._due_at = now + 10 * POLL_INTERVAL, now + POLL_INTERVAL
+        try:
+            next(self._steps)
+            return
+        except StopIteration as end:
+            reply = end.value
+        except (AbortError, CommandError) as error:
+            reply = encode_error(str(error))
+        except Exception:
+            reply = report_exception()
+        self._due_at = NEVER
+        self._on_done(reply)
 
 
 class ScriptCommands:
@@ -168,16 +199,14 @@ class ScriptCommands:
             return
         self._add_to_cache(text)
 
-        def on_done(results: Sequence[Result]) -> None:
-            assert isinstance(results[0], bytes)
-            if results[0].startswith(COMPILE_ERROR):
+        def on_done(reply: bytes) -> None:
+            if reply.startswith(COMPILE_ERROR):
                 self.cache.discard(digest)
-            self._gateway.finish_command(client, EncodedReply(results[0]))
+            self._gateway.finish_command(client, EncodedReply(reply))
 
-        client.busy, word = True, digest.encode()
-        task = 0, client.stream.resp3, ANY_SLOT, [(b"script", word)], None
-        part = store.part(store.shard_of_slot(0))
-        Fallback(part, store.lua, [task], {word: text}, on_done)
+        client.busy = True
+        call = LuaCall("script", digest.encode(), text, client.stream.resp3, ())
+        store.forwarder.wake(_Compilation(store.lua, call, on_done))
 
     def _add_to_cache(self, text: bytes) -> None:
         self._gateway.store.lua.require_lupa()

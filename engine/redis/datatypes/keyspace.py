@@ -37,7 +37,6 @@ from engine.kv.containers import (
     pack_rows,
     unpack_rows,
 )
-from engine.kv.format_level import EXPIRY_LEVEL, QUEUES_LEVEL
 from engine.kv.state.effects import guards_hold
 from engine.kv.state.key_table import HEAD_BYTES_MAX, unpack_head, unpack_value
 from engine.kv.state.leases import TTL_MS_MAX
@@ -58,11 +57,6 @@ from engine.redis.replies import (
 )
 from engine.sansio import Int64
 
-KEYS_MAX = 20_000
-CHANGES_MAX = 100_000
-"""Limits for one transaction below format level 4: the number of keys that it may use, and of rows
-that it may change. Replicas of earlier releases send no heartbeats while they apply a transaction,
-so it must be short."""
 BYTES_MAX = 8 << 20
 ROWS_READ_MAX = 2_000_000
 READ_BYTES_MAX = 64 << 20
@@ -200,16 +194,12 @@ class Container:
         not count toward the transaction's limits.
 
         Return False if the caller has to remove them one by one instead, because they are few, or
-        because the container or the store's format level does not support ranges.
+        because the container is a draft.
         """
         space, table = self._space, self._current()
         if last - first < RANGE_ROWS_MIN or table is not space.state.row_table.records:
             return False
         count = (last - first) * (2 if self.kind == SORTED_SET else 1)
-        if not space.has_ranges:
-            if value is None:  # check the limit now, before the caller removes the rows one by one
-                space.check_changes(count)
-            return False
         (start,), (end,) = (
             table.keys_from(self._id, first, 1),
             table.keys_from(self._id, last - 1, 1),
@@ -305,9 +295,6 @@ class Keyspace:
         self.guards: dict[bytes, int] = {}
         """Stored revision of each key that the batch has used, by its name including the database
         prefix. The batch's writes are applied only if these revisions are still the same."""
-        self.has_ranges: bool = state.level >= QUEUES_LEVEL
-        """True if the store's format level lets a log entry refer to a whole range of rows or keys,
-        instead of listing each one."""
         self.has_due_key = False
         """True if the batch has used a key whose expiry time has passed, but that no log entry has
         expired yet.
@@ -360,7 +347,7 @@ class Keyspace:
         self._size_before: Int64 = 0
         self._rows_read: Int64 = 0
         self._bytes_read: Int64 = 0
-        self._guards_before = self._rows_before = self._row_growth = 0
+        self._row_growth = 0
         self.begin(0, ANY_SLOT)
 
     # --- for commands -----------------------------------------------------------------------------
@@ -487,16 +474,9 @@ class Keyspace:
             self.has_due_key = True
         self.count_read(live.count // PASSED_PER_READ, 0)
         self._count_written(len(low) + len(high) + WRITE_OVERHEAD)
-        if self.has_ranges:
-            self.counts.append((low, high, live.count, state.revision))
-        else:
-            _check_old("use", live.count, KEYS_MAX, "keys")
-            self.counts.append((low, high, live.count))
+        self.counts.append((low, high, live.count, state.revision))
         rest = live.keys(live.count)
         while names := list(islice(rest, _PAGE_KEYS)):
-            if not self.has_ranges:
-                for name in names:
-                    self._entry(name)
             keys = [name[len(self.prefix) :] for name in names] if self.prefix else names
             keys = matching_keys(pattern, keys)
             self.count_read(len(keys), sum(map(len, keys)))
@@ -521,8 +501,6 @@ class Keyspace:
         entry = self.written.get(name) or self._stored.get(name)
         if entry is not None:
             return entry
-        if not self.has_ranges:
-            _check_old("use", len(self.guards) - self._guards_before + 1, KEYS_MAX, "keys")
         self._count_written(len(name) + ROW_OVERHEAD)
         records = self.state.key_table.records
         record = records.read_prefix(name, HEAD_BYTES_MAX)
@@ -537,7 +515,7 @@ class Keyspace:
 
     def _may_meet_expiry(self) -> bool:
         state = self.state
-        if not state.leases.rows or state.level < EXPIRY_LEVEL:
+        if not state.leases.rows:
             return False
         return state.may_have_expired_keys() or state.has_due_lease(self._time, self.now)
 
@@ -615,8 +593,6 @@ class Keyspace:
         else:
             self.check_value(max(len(value), len(key) - 3 * ID_BYTES))
         self._count_written(len(key) + len(value or b"") + ROW_OVERHEAD)
-        if not self.has_ranges:
-            self.check_changes(1)
         if name != self._touched:
             self._touched = name
             self._write(name, self._entry(name))
@@ -624,12 +600,6 @@ class Keyspace:
         self._row_undo.append((table, key, old))
         _set_row(table, key, value)
         return old
-
-    def check_changes(self, count: int) -> None:
-        """Raise AbortError if changing `count` more rows would exceed `CHANGES_MAX`, the limit for
-        a transaction below format level 4."""
-        changes = len(self._row_undo) - self._rows_before + count
-        _check_old("change", changes, CHANGES_MAX, "members (half as many of sorted sets)")
 
     def remove_range(self, name: bytes, rows: RowRange) -> None:
         """Record the removal of a range of rows from the stored container at key `name`. The rows
@@ -653,8 +623,8 @@ class Keyspace:
         self._rows_read += rows
         self._bytes_read += size
         if self._rows_read > ROWS_READ_MAX or self._bytes_read > READ_BYTES_MAX:
-            _check("read", self._rows_read, ROWS_READ_MAX, "members")
-            _check("read", self._bytes_read, READ_BYTES_MAX, "bytes")
+            _check_read(self._rows_read, ROWS_READ_MAX, "members")
+            _check_read(self._bytes_read, READ_BYTES_MAX, "bytes")
 
     def _count_written(self, size: Int64) -> None:
         self.size += size
@@ -671,7 +641,6 @@ class Keyspace:
         that is `ANY_SLOT` or `NO_SLOT`."""
         self.select(database)
         self.slot, self._touched = slot, None
-        self._guards_before, self._rows_before = len(self.guards), len(self._row_undo)
         self._size_before, self._rows_read, self._bytes_read = self.size, 0, 0
 
     def end_command(self) -> None:
@@ -727,14 +696,12 @@ class Keyspace:
         self._entry(name)
         return None if name in self.written else self.guards[name]
 
-    def growth(self) -> tuple[int, int]:
-        """Return (bytes, leases) that this batch's changes add to the store, for the check of its
-        limits. Each key with an expiry needs a lease.
+    def growth(self) -> int:
+        """Return the bytes that this batch's changes add to the store, for the check of its quota.
 
-        From format level 4 on, leases are not limited by number. Their memory is then added to the
-        bytes, and `leases` is 0. One kind of lease is left out of the bytes: that of an existing
-        key which only gets an expiry, as long as the store has fewer than `limits.leases`. So
-        EXPIRE still works in a full store.
+        Each key with an expiry needs a lease, whose memory is included. One kind of lease is left
+        out: that of an existing key which only gets an expiry, as long as the store has fewer than
+        `limits.leases`. So EXPIRE still works in a full store.
         """
         state, size, leases, expires = self.state, self._row_growth, 0, 0
         if self._suspended is None:
@@ -752,10 +719,8 @@ class Keyspace:
                 leases += 1
                 if value is None:
                     expires += 1
-        if leases and state.level >= QUEUES_LEVEL:
-            free = min(expires, max(0, state.limits.leases - len(state.leases.rows)))
-            return size + LEASE_OVERHEAD * (leases - free), 0
-        return size, leases
+        free = min(expires, max(0, state.limits.leases - len(state.leases.rows)))
+        return size + LEASE_OVERHEAD * (leases - free)
 
     def suspend(self) -> dict[bytes, bytes | None]:
         """Undo this batch's uncommitted changes to the members (rows) of hashes, lists and other
@@ -874,14 +839,9 @@ def _move_rows(keys: list[bytes], source: OrderedHashTable, target: OrderedHashT
         del source[key]
 
 
-def _check_old(verb: str, count: Int64, limit: Int64, unit: str) -> None:
-    if count > limit:
-        _check(verb, count, limit, f"{unit} until `engine kv upgrade` has reached all replicas")
-
-
-def _check(verb: str, count: Int64, limit: Int64, unit: str) -> None:
+def _check_read(count: Int64, limit: Int64, unit: str) -> None:
     if count > limit:
         raise AbortError(
-            f"ERR a command, transaction or script may {verb} at most {limit:,} {unit}: work in "
+            f"ERR a command, transaction or script may read at most {limit:,} {unit}: work in "
             "parts; nothing was executed"
         )

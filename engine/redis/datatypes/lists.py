@@ -171,7 +171,7 @@ def ltrim(space: Keyspace, args: Args) -> Reply:
     length = len(elements)
     first, last = index_range(start, stop, length)
     is_few = last - first < length // 100  # copying them is less work than removing the others
-    if is_few and space.has_ranges:
+    if is_few:
         is_few = last - first <= _COPIED_MAX and elements.has_values_within(first, last, 1 << 20)
     if first == last or is_few:
         expiry = future_expiry(space, args[1])

@@ -197,8 +197,8 @@ class ReadCounter:
 
     def lag(self, group: Group) -> int | None:
         """Return the number of entries that a group has not delivered yet, or None in the cases
-        where Redis reports no lag. The entries are counted directly, because a client or release
-        0.4 may have set `read_count` wrongly."""
+        where Redis reports no lag. The entries are counted directly, because a client may have
+        set `read_count` wrongly, and old stores may hold a wrong one."""
         is_numbered = self._can_count_on(group) or self._number_of(group.last) != UNKNOWN_READ_COUNT
         if self._length and not is_numbered:
             return None

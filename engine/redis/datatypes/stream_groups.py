@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from engine.kv.containers import STREAM, UNKNOWN_READ_COUNT
-from engine.kv.format_level import QUEUES_LEVEL
 from engine.redis.datatypes.arguments import parse_integer
 from engine.redis.datatypes.command import Args, Command
 from engine.redis.datatypes.keyspace import Container, Keyspace
@@ -16,7 +15,7 @@ from engine.redis.datatypes.stream_rows import (
     write_head,
 )
 from engine.redis.datatypes.subcommands import help_command, subcommand, subcommand_syntax_error
-from engine.redis.replies import NEEDS_UPGRADE, OK, CommandError, Reply
+from engine.redis.replies import OK, CommandError, Reply
 
 _HELP = """\
 CREATE <key> <groupname> <id|$> [option]
@@ -79,11 +78,7 @@ def create(space: Keyspace, args: Args) -> Reply:
     last = head[0] if args[4] == b"$" else parse_row(args[4])
     if find_group(found, args[3]) is not None:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
-    # Create the container before checking the format level: in a new store, that makes the gateway
-    # wait for the level instead of failing.
     stream = space.create(args[2], STREAM)
-    if space.state.level < QUEUES_LEVEL:
-        raise CommandError(NEEDS_UPGRADE[1:-2].decode())
     if found is None:
         write_head(stream, *head)
     Group(stream, args[3], last, read_count).save()

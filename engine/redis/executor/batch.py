@@ -12,7 +12,6 @@ import msgpack  # type: ignore[import-untyped]
 from engine.kv import commands
 from engine.kv.commands import OK
 from engine.kv.containers import STREAM
-from engine.kv.format_level import QUEUES_LEVEL
 from engine.kv.state.sessions import EXPIRED, FULL, NEW, REPEATED, STALE
 from engine.kv.state.state_machine import REJECTED_RESPONSES
 from engine.redis.datatypes.command import WouldBlockError
@@ -91,7 +90,7 @@ class Batch:
         space = self.space
         guards = list(space.guards), list(space.guards.values())
         answers = [(one.session, one.sequence, one.answer) for one in self.taken]
-        growth = max(0, space.growth()[0] - self._returned_bytes) if growth_counts else 0
+        growth = max(0, space.growth() - self._returned_bytes) if growth_counts else 0
         writes = space.writes()
         return commands.EFFECTS, guards, space.counts, writes, answers, space.messages, growth
 
@@ -160,8 +159,7 @@ class Batch:
 
     def _answer(self, request: Request, results: list[Result]) -> None:
         is_confirmed = CONFIRMS in request.scripts and request.kind != READS
-        has_level = self.space.state.level >= QUEUES_LEVEL
-        pops = find_pops(request.tasks, results) if is_confirmed and has_level else ()
+        pops = find_pops(request.tasks, results) if is_confirmed else ()
         results += [None] * (len(request.tasks) - len(results))
         request.answer = _pack((OK, results, pops) if pops else (OK, results))
         request.has_pops, self._latest[request.session] = bool(pops), request

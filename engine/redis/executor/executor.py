@@ -18,7 +18,7 @@ from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands
 from engine.kv.commands import COMPARE_FAILED, OK, TOO_LARGE
 from engine.kv.containers import ID_MIN
-from engine.kv.format_level import EFFECTS_LEVEL, refusal
+from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.messages import FRAME_BYTES_MAX
 from engine.kv.server.replicated_store import EXECUTOR
 from engine.kv.server.request_handler import NEW_LEADER, Frames, KvRequestHandler
@@ -34,6 +34,7 @@ from engine.redis.executor.requests import (
     FEED,
     FIGURES,
     KILL,
+    LOW_LEVEL,
     PASSED_ON,
     PENDING,
     READS,
@@ -59,7 +60,6 @@ SWEEP_INTERVAL: Nanos = SECOND // 2
 REPORT_TIME: Nanos = SECOND
 """Time that a new leader gives the gateways to report their subscribers. Until then it rejects
 PUBSUB, whose counts would be too low."""
-_UNKNOWN_ROOM = Shortage(1, "")
 _PLACEHOLDER = Link(EXECUTOR, -1), b""
 """Dummy write that makes the replica build a log entry although only Redis commands are waiting.
 `Executor.prepare` then replaces it by the changes of those commands."""
@@ -175,8 +175,8 @@ class Executor:
         is_up_to_date = raft.log.term(handler.replica.applied_index) == raft.term
         if not is_up_to_date or handler.deadlines.are_overdue():
             return NEW_LEADER
-        if handler.store.format_level < EFFECTS_LEVEL:
-            return refusal("this command")
+        if handler.store.format_level < CURRENT_LEVEL:
+            return LOW_LEVEL
         self._term, self._next_id = raft.term, ID_MIN + raft.rng.getrandbits(62)
         self._sweep_at, self._reported_at = 0, handler.replica.environment.now() + REPORT_TIME
         return ""
@@ -287,8 +287,7 @@ class Executor:
             space = Keyspace(machine, handler.deadlines.wall_clock_ms(), time, self._next_id)
             self._next_id += 1 << 20  # more than a batch can create
             waiters = queue.waiters if requests is queue.writes else None
-            counted = self._feeds.subscribers
-            runner = TaskRunner(space, self.lua, counted.count, queue.shortages, counted.describe)
+            runner = TaskRunner(space, self.lua, self._feeds.subscribers, queue.shortage)
             queue.running = Batch(runner, requests, waiters, time, clock, deadline)
             self._advance(queue, queue.running, deadline)
 
@@ -367,7 +366,7 @@ class Executor:
 
     def _propose(self, queue: ShardQueue, batch: Batch) -> Frames:
         number = 0 if queue.shard == UNSHARDED else number_for(0, queue.shard)
-        effects = batch.effects(growth_counts=queue.shortages.get("space", _UNKNOWN_ROOM).room > 0)
+        effects = batch.effects(growth_counts=queue.may_have_room)
         frame = commands.pack_frame(number, commands.request(b"", 1, effects))
         if len(frame) > FRAME_BYTES_MAX:
             queue.complete = None
@@ -395,7 +394,7 @@ class Executor:
             queue.forget(batch.taken)
             self._refuse([*batch.taken, *queue.take_all()])
         elif result[0] == OK:
-            queue.is_contested, queue.shortages = False, {}
+            queue.is_contested, queue.shortage = False, None
             queue.forget(batch.taken)
             self._renew_deliveries(queue, [one for one in batch.taken if one.has_pops])
             if self._feeds.waiting:
@@ -407,13 +406,11 @@ class Executor:
         elif result[0] == COMPARE_FAILED:
             queue.is_contested = True
             queue.repeat(batch)
-        elif len(result) > 1 and queue.shortages.get(result[1], _UNKNOWN_ROOM).room:
-            used, limit, *cause = self._usage(batch, result[1])
+        elif result[1:2] == ["space"] and queue.may_have_room:
+            used, limit, *cause = self._handler.admission.figures().in_refusal()
             # After a second refusal, even the computed room was too much, so allow none.
-            room = 0 if result[1] in queue.shortages else max(0, limit - used)
-            # The limit of leases is lower if memory is short.
-            shown = limit if result[1] == "space" else min(used, limit)
-            queue.shortages[result[1]] = Shortage(room, store_error((*result, used, shown, *cause)))
+            room = max(0, limit - used) if queue.shortage is None else 0
+            queue.shortage = Shortage(room, store_error((*result, used, limit, *cause)))
             queue.repeat(batch)
         else:
             self._fail(queue, batch, result)
@@ -427,14 +424,6 @@ class Executor:
             for request in answered:
                 deliveries.renew(request.session)
 
-    def _usage(self, batch: Batch, what: str) -> tuple[int, int] | tuple[int, int, str]:
-        """Return the usage and the limit to show in an out-of-space error: in bytes of the quota if
-        `what` is "space", and otherwise in leases."""
-        if what == "space":
-            return self._handler.admission.figures().in_refusal()
-        state = batch.space.state
-        return len(state.leases.rows), state.limits.leases
-
     def on_rejected(self, link: Link, reason: str, leader: int, *, unknown: bool) -> None:
         """Handle a batch whose changes were not appended to the log, or whose outcome is unknown.
         Its requests and the others queued for its shard are rejected, so that the gateways resend
@@ -446,7 +435,7 @@ class Executor:
 
     def _fail(self, queue: ShardQueue, batch: Batch, result: Sequence[object]) -> None:
         """Send an error to the requests of a batch whose changes the store will never accept."""
-        failed, batch.taken, queue.shortages = batch.taken, [], {}
+        failed, batch.taken, queue.shortage = batch.taken, [], None
         for request in failed:
             request.answer = msgpack.packb(result)
         queue.forget(failed)

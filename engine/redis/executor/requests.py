@@ -28,14 +28,14 @@ once, and a repeated one gets the same results. The kinds of frame are:
   latest entry. The answer is [OK, [index, complete, [[channel, message], …], reported]], with the
   messages after that entry and up to `index`. It is sent when there are messages, or when the
   frame is repeated. `reported` is false if the leader lacks the report of subscriptions that the
-  note `REPORTED` names; release 0.3 does not send it.
+  note `REPORTED` names.
 * `KILL` ends a slow script. The answer is [OK, [whether there was one]].
 * `SUBSCRIPTIONS` reports a gateway's subscribers. In place of each task it has [whether it is a
   pattern, name, subscribers]. From `sequence` 1 on, the reports list all subscriptions, and then
   only changes. The answer is [OK, [whether the leader has all reports up to this one]].
 * `FIGURES`: the answer is [OK, [bytes, [[keys, keys that expire], … of each database]]].
 
-*Notes* are optional fields. They are sent in the map of scripts, where release 0.3 ignores them:
+*Notes* are optional fields. They are sent in the map of scripts:
 
 * `CONFIRMS`: the gateway will confirm the answer, so the executor lists its pops (`deliveries`).
 * `PASSED_ON`, in a frame without tasks, has one byte for each pop in the session's previous
@@ -60,6 +60,8 @@ PENDING = 126
 """Result code by which the executor says that it has received a frame and will answer it later."""
 CONFIRMS, PASSED_ON, REPORTED = b"confirms", b"passed on", b"reported"
 COUNTS_SUBSCRIBERS = b"counts subscribers"
+LOW_LEVEL = "the group is below the current format level"
+"""Reason with which a leader rejects all frames until its group's format level has risen."""
 ABANDONED_AFTER: Nanos = 3 * SECOND
 """Time after which the executor drops a gateway's blocking command or its subscriber counts, if the
 gateway has stopped renewing them."""

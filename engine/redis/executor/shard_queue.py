@@ -47,10 +47,9 @@ class ShardQueue:
         self.is_contested = False
         """True if the last batch of Redis commands has to run again, because another write changed
         a key that it had read."""
-        self.shortages: dict[str, Shortage] = {}
-        """Bytes ("space") or leases ("leases") that the store can still take, recorded after it has
-        refused a batch for needing more. When the batch runs again, only the commands that exceed
-        these amounts fail."""
+        self.shortage: Shortage | None = None
+        """Space that the store still has, recorded after it has refused a batch for needing more.
+        When the batch runs again, only the commands that exceed it fail."""
         self.held: list[tuple[Link, bytes]] = []
         """Writes of non-Redis clients to this shard that are held back, so that a batch of Redis
         commands that is running again after a conflict cannot conflict a second time."""
@@ -72,6 +71,11 @@ class ShardQueue:
         again after a conflict and has not been proposed yet."""
         is_unproposed = self.running is not None or (self.complete and not self.is_proposed)
         return self.is_contested and bool(is_unproposed)
+
+    @property
+    def may_have_room(self) -> bool:
+        """Return whether the store may still accept changes that need more space."""
+        return self.shortage is None or self.shortage.room > 0
 
     @property
     def is_empty(self) -> bool:

@@ -5,7 +5,6 @@ them again."""
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sized
 from typing import Any
 
 from engine.redis.commands.command_table import unknown_subcommand
@@ -46,7 +45,15 @@ class Subscribers:
 
     def describe(self, args: Args) -> Reply:
         """Return the reply to PUBSUB. Raises CommandError."""
-        return describe_subscribers(args, *self._totals)
+        subcommand, (by_channel, by_pattern) = args[1].upper(), self._totals
+        if subcommand == b"CHANNELS" and len(args) <= 3:
+            glob = compile_glob(check_pattern(args[2]) if len(args) == 3 else b"*")
+            return list(filter(glob.fullmatch, by_channel))
+        if subcommand == b"NUMSUB":
+            return [one for name in args[2:] for one in (name, by_channel.get(name, 0))]
+        if subcommand == b"NUMPAT" and len(args) == 2:
+            return len(by_pattern)
+        raise unknown_subcommand("pubsub", args, ("CHANNELS", "NUMSUB", "NUMPAT", "HELP"))
 
     def add_report(self, report: Request) -> bool:
         """Apply a gateway's report of its subscriber counts, a `SUBSCRIPTIONS` request. Return
@@ -99,16 +106,3 @@ def _is_count(item: Any) -> bool:
     if type(item) is not tuple or tuple(map(type, item)) != (int, bytes, int):
         return False
     return item[0] in (CHANNELS, PATTERNS) and len(item[1]) <= PATTERN_BYTES_MAX and item[2] >= 0
-
-
-def describe_subscribers(args: Args, by_channel: Mapping[bytes, int], patterns: Sized) -> Reply:
-    """Return the reply to PUBSUB for these subscriptions. Raises CommandError."""
-    subcommand = args[1].upper()
-    if subcommand == b"CHANNELS" and len(args) <= 3:
-        glob = compile_glob(check_pattern(args[2]) if len(args) == 3 else b"*")
-        return list(filter(glob.fullmatch, by_channel))
-    if subcommand == b"NUMSUB":
-        return [one for name in args[2:] for one in (name, by_channel.get(name, 0))]
-    if subcommand == b"NUMPAT" and len(args) == 2:
-        return len(patterns)
-    raise unknown_subcommand("pubsub", args, ("CHANNELS", "NUMSUB", "NUMPAT", "HELP"))

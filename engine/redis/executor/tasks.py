@@ -4,7 +4,7 @@ process."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Generator, Sequence
 from functools import partial
 from time import monotonic_ns, time_ns
 
@@ -16,6 +16,7 @@ from engine.redis.datatypes.command import Args, Command, WouldBlockError, wrong
 from engine.redis.datatypes.keyspace import READ_BYTES_MAX, AbortError, Keyspace, OtherShardError
 from engine.redis.datatypes.patterns import check_pattern
 from engine.redis.executor.requests import TIMED_OUT, WAITS, Result, Scripts, Task
+from engine.redis.executor.subscribers import Subscribers
 from engine.redis.internal_errors import report_exception
 from engine.redis.lua.process import LuaProcess
 from engine.redis.lua.protocol import LuaCall
@@ -36,8 +37,8 @@ _NOT_IN_SCRIPTS = "ERR This Redis command is not allowed from script"
 
 
 class Shortage(Record):
-    """Remaining capacity of a nearly full store: `room` is the number of bytes or leases that still
-    fit, and `error` is the reply to a command that needs more."""
+    """Remaining capacity of a nearly full store: `room` is the number of bytes that still fit, and
+    `error` is the reply to a command that needs more."""
 
     room: int
     error: str
@@ -46,21 +47,14 @@ class Shortage(Record):
 class TaskRunner:
     """Runs the commands, transactions and scripts of a batch, one after the other.
 
-    `count_subscribers` computes the reply to PUBLISH, and `describe` the reply to PUBSUB.
-    `shortages` has the remaining room for "space" or "leases" if the store has refused the previous
-    batch for lack of it.
+    `subscribers` computes the replies to PUBLISH and PUBSUB. `shortage` is set if the store has
+    refused the previous batch for lack of space.
     """
 
     def __init__(
-        self,
-        space: Keyspace,
-        lua: LuaProcess,
-        count_subscribers: Callable[[bytes], int],
-        shortages: Mapping[str, Shortage],
-        describe: Callable[[Args], Reply] | None = None,
+        self, space: Keyspace, lua: LuaProcess, subscribers: Subscribers, shortage: Shortage | None
     ) -> None:
-        self.space, self._lua, self._shortages = space, lua, shortages
-        self._count_subscribers, self._describe = count_subscribers, describe
+        self.space, self._lua, self._subscribers, self._shortage = space, lua, subscribers, shortage
         space.reply_room = TASK_BYTES_MAX
         self.size = 0
         """Bytes that this batch's log entry needs in addition to its changes: for the replies, and
@@ -78,7 +72,8 @@ class TaskRunner:
         """
         space, self.space.awaited = self.space, awaited
         savepoint, size = space.savepoint(), space.size
-        before = space.growth() if self._shortages else (0, 0)
+        shortage = self._shortage
+        growth_max = 0 if shortage is None else max(space.growth(), shortage.room)
         try:
             database, resp3, slot, commands, watched = task
             space.begin(database, slot)
@@ -103,8 +98,8 @@ class TaskRunner:
                 reply_bytes += len(encoded) + 5
                 if reply_bytes + space.size - size > TASK_BYTES_MAX:
                     raise AbortError(TASK_REPLY_TOO_LONG)
-            if self._shortages:
-                self._check_growth(before)
+            if shortage is not None and space.growth() > growth_max:
+                raise AbortError(shortage.error)
             self.size += reply_bytes
             return replies[0] if watched is None else replies
         except WouldBlockError:
@@ -128,11 +123,6 @@ class TaskRunner:
         space.select(selected)
         return False
 
-    def _check_growth(self, before: tuple[int, int]) -> None:
-        for what, old, new in zip(("space", "leases"), before, self.space.growth(), strict=True):
-            if what in self._shortages and new > max(old, self._shortages[what].room):
-                raise AbortError(self._shortages[what].error)
-
     def _run_other(
         self, command: Command, args: Args, scripts: Scripts, resp3: bool
     ) -> Generator[None, None, Reply]:
@@ -142,7 +132,7 @@ class TaskRunner:
         space = self.space
         if command.name == "watch":
             return [space.revision_of(key) for key in args[1:]]
-        if command.name not in EVAL_COMMANDS and command.name != "script":
+        if command.name not in EVAL_COMMANDS:
             return self._run_without_keys(command.name, args)
         if command.name in ("eval", "evalsha") and (known := find_known_script(args[1], args)):
             return known.call(args[1].decode(), space, args)
@@ -203,14 +193,14 @@ class TaskRunner:
     def _run_without_keys(self, name: str, args: Args) -> Reply:
         if name == "publish":
             self.space.publish(args[1], args[2])
-            return self._count_subscribers(args[1])
+            return self._subscribers.count(args[1])
         if name == "select":
             self.space.select(parse_database(args[1]))
             return OK
         if name == "keys":
             return self.space.keys(check_pattern(args[1]))
-        if name == "pubsub" and self._describe is not None:
-            return self._describe(args)
+        if name == "pubsub":
+            return self._subscribers.describe(args)
         if name == "time":
             return [b"%d" % part for part in divmod(time_ns() // 1000, 1_000_000)]
         if name in ("ping", "echo"):

@@ -7,7 +7,6 @@ bottom up:
   (`request_buffers`, `divided_batch`), and those that list keys.
 * `task_sender` sends all other commands, as `jobs`, to the executor at a shard's leader. It uses
   `task_frames` and `task_sessions`. `divided_command` splits a command into several jobs.
-* `fallback` runs jobs in the gateway, while a group's format level is too low for the executor.
 * `message_feeds` fetches published messages from all groups, and `subscriber_reports` sends them
   this gateway's subscriber counts.
 """

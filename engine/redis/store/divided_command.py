@@ -11,9 +11,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from engine.kv.commands import TOO_LARGE
-from engine.redis.datatypes.keyspace import ANY_SLOT, KEYS_MAX
+from engine.redis.datatypes.keyspace import ANY_SLOT
 from engine.redis.executor.requests import Result, Task
 from engine.redis.replies import (
+    LEVEL_TOO_LOW,
     OUTAGES,
     REPLY_BYTES_MAX,
     REPLY_TOO_LONG,
@@ -30,9 +31,10 @@ arguments are keys."""
 SHORT_MGET_KEYS = 8
 """Number of keys up to which an MGET need not be split for size: with the store's default limits,
 their values are certain to fit into one response frame."""
+KEYS_MAX = 20_000
 WHOLE_BYTES_MAX = 3 << 20
-"""Total size of its keys up to which a command need not be split. Deleting up to `KEYS_MAX` keys of
-this total size is certain to fit into one log entry."""
+"""Number and total size of its keys up to which a command need not be split. Deleting so many keys
+is certain to fit into one log entry."""
 PART_KEYS = 4096
 PARTLY_DELETED = encode_error("UNKNOWN some of the keys may have been deleted; repeat the command")
 _TOO_LONG = encode_error(TASK_REPLY_TOO_LONG)
@@ -111,6 +113,8 @@ class DividedCommand(Slot):
             self._later += (shard, positions[middle:]), (shard, positions[:middle])
         elif isinstance(result, bytes) and result.startswith(b":"):
             self._total += int(result[1:])
+        elif result == LEVEL_TOO_LOW:
+            self._error = self._error or LEVEL_TOO_LOW
         elif isinstance(result, bytes) and self._error not in OUTAGES:
             is_partial = self._is_write and self._is_divided and result not in OUTAGES
             self._error = PARTLY_DELETED if is_partial else result
@@ -118,6 +122,8 @@ class DividedCommand(Slot):
             return
         if self._later and not self._error:
             self._add_job(*self._later.pop())
+        elif self._error == LEVEL_TOO_LOW and self._is_write and self._total:
+            self.reply = PARTLY_DELETED
         elif self._is_mget:
             self.reply = self._error or b"*%d\r\n%b" % (len(self._values), b"".join(self._values))
         else:

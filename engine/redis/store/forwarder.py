@@ -28,7 +28,8 @@ from engine.kv.messages import (
 from engine.kv.sharding import UNSHARDED, number_for
 from engine.raft.messages import DISKS_FULL, LeaderMissed
 from engine.raft.node import NO_NODE
-from engine.redis.replies import NO_DISK_SPACE
+from engine.redis.executor.requests import LOW_LEVEL
+from engine.redis.replies import LEVEL_TOO_LOW, NO_DISK_SPACE
 from engine.redis.store.group_connections import GroupConnections
 from engine.redis.store.in_flight_frame import FRAME_TIMEOUT, InFlightFrame, Route
 from engine.replica.client_messages import Rejected
@@ -39,6 +40,9 @@ if TYPE_CHECKING:
     from engine.shards.group.group_state import GroupState
 
 NO_LEADER_BACKOFF: Nanos = SECOND // 50
+LEVEL_GRACE: Nanos = 3 * SECOND
+"""Time for which a frame waits for its group to reach the current format level. The level of an old
+store rises as soon as all its replicas have started."""
 CHECK_PAUSE: Nanos = SECOND // 200
 """Minimal interval between two scans of all unanswered frames for retries and timeouts. A scan is
 costly, since thousands of frames may be waiting."""
@@ -115,6 +119,17 @@ class Forwarder:
         the time `at`."""
         frame.target, frame.retry_at = "", at
         self._check_at = min(self._check_at, at)
+
+    def wait_for_level(self, frame: InFlightFrame, now: Nanos) -> None:
+        """Retry a frame whose group is below the current format level. After `LEVEL_GRACE`, fail it
+        instead, unless it is a write that may have been executed."""
+        frame.low_level_since = min(frame.low_level_since, now)
+        is_in_doubt = frame.is_write and frame.unrejected_sends
+        if now >= frame.low_level_since + LEVEL_GRACE and not is_in_doubt:
+            del self._in_flight[frame.number]
+            frame.finish(LEVEL_TOO_LOW, now)
+        elif frame.retry_at:
+            self.retry(frame, now + NO_LEADER_BACKOFF)
 
     # --- sending ----------------------------------------------------------------------------------
 
@@ -304,6 +319,8 @@ class Forwarder:
             if message.reason == DISKS_FULL and frame.is_write and not frame.unrejected_sends:
                 del self._in_flight[frame.number]
                 frame.finish(NO_DISK_SPACE, now)
+            elif message.reason == LOW_LEVEL:
+                self.wait_for_level(frame, now)
             elif frame.target == server and frame.retry_at:
                 if message.leader == NO_NODE:
                     self._try_other_group(frame)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from engine.redis.replies import CLUSTER_DOWN, UNKNOWN_OUTCOME
-from engine.sansio import SECOND, Nanos
+from engine.sansio import NEVER, SECOND, Nanos
 
 FRAME_TIMEOUT: Nanos = 5 * SECOND
 """Time after which a frame without a response fails."""
@@ -46,8 +46,8 @@ class InFlightFrame:
     """
 
     __slots__ = (
-        "deadline", "extensions", "frame", "group", "is_write", "may_wait", "mode", "number",
-        "retry_at", "route", "target", "unrejected_sends",
+        "deadline", "extensions", "frame", "group", "is_write", "low_level_since", "may_wait",
+        "mode", "number", "retry_at", "route", "target", "unrejected_sends",
     )  # fmt: skip
 
     def __init__(self, route: Route, number: int, mode: int, frame: bytes, is_write: bool) -> None:
@@ -55,6 +55,8 @@ class InFlightFrame:
         self.is_write, self.may_wait = is_write, False
         self.group, self.target = route.group, ""
         self.deadline = self.extensions = self.retry_at = self.unrejected_sends = 0
+        self.low_level_since: Nanos = NEVER
+        """Time at which this frame first met a group below the current format level."""
 
     @property
     def ends_request(self) -> bool:

@@ -96,7 +96,7 @@ class MessageFeeds:
     def _on_done(self, group: int, frame: TaskFrame, error: bytes, now: Nanos) -> None:
         sequence, active = self._sequences.pop(group), self._connections.active_groups
         results = None if error else frame.results
-        takes_reports = results is not None and len(results) > 3 and now < self._needed_until
+        takes_reports = results is not None and now < self._needed_until
         self.reports.on_feed(frame.route, results[3] if results and takes_reports else None)
         if now >= self._needed_until:
             self._paused[group] = _LATEST

@@ -214,7 +214,7 @@ class StoreAccess:
     def _sender(self, shard: int) -> TaskSender:
         sender = self._senders.get(shard)
         if sender is None:
-            sender = self._senders[shard] = TaskSender(self.part(shard), self.lua, self._on_results)
+            sender = self._senders[shard] = TaskSender(self.part(shard), self._on_results)
         return sender
 
     @property

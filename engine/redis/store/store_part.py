@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
@@ -10,7 +11,7 @@ import msgpack  # type: ignore[import-untyped]
 from engine.kernels.resp import CommandBatch, RequestBuffer
 from engine.kv import commands
 from engine.kv.commands import COUNT_ONLY, OK, RANGE, TOO_LARGE, WITH_LEVEL
-from engine.kv.format_level import FIRST_LEVEL
+from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.messages import READ, WRITE
 from engine.kv.sharding import UNSHARDED
 from engine.kv.state.limits import Limits
@@ -62,9 +63,36 @@ class _BatchFrame(InFlightFrame):
         self._part.on_batch_done(owners, calls, truncated, error)
 
 
+class _ProbeFrame(InFlightFrame):
+    """In-flight frame that reads a shard's replicated time and limits. It is repeated while the
+    shard's group is below the current format level."""
+
+    __slots__ = ("_part", "limits", "time")
+
+    def __init__(self, part: StorePart) -> None:
+        number = part.forwarder.next_number(part.route)
+        level = commands.key_range(b"", None, 0, COUNT_ONLY | WITH_LEVEL)
+        frame = commands.pack_frame(number, commands.get_info(), commands.get_limits(), level)
+        super().__init__(part.route, number, READ, frame, False)
+        self._part = part
+
+    def on_response(self, response: bytes, now: Nanos) -> bool:
+        _, (info, limits, count) = commands.unpack_answers(response)
+        if max(count[5:], default=0) < CURRENT_LEVEL:  # the lowest levels are not reported
+            self._part.forwarder.wait_for_level(self, now)
+            return False
+        self.time, self.limits = info[2], Limits(*limits[2][: len(Limits._fields)])
+        return True
+
+    def finish(self, error: bytes, now: Nanos) -> None:
+        self._part.on_probed(self, error, now)
+
+
 class StorePart:
     """Sends the plain key/value requests in `buffer`, such as get and put, to one shard, or to an
-    unsharded store. It also caches the shard's time, limits and format level, which `probe` reads.
+    unsharded store. It also caches the shard's time and limits, which `probe` reads. No request is
+    sent before a probe has found the current format level, since a lower one may still show keys
+    that have expired.
 
     For an unsharded store, one frame of reads and one of writes are in flight at a time, while the
     next ones fill up. Frames for a shard are sent at once, since each shard gets only a few of the
@@ -81,9 +109,10 @@ class StorePart:
     ) -> None:
         self.forwarder, self.route = forwarder, forwarder.route_to(shard)
         self.buffer, self.on_batch_done, self.clock = buffer, on_batch_done, clock
-        self.time, self.limits, self.level = 0, Limits(), FIRST_LEVEL
-        """Results of the last `probe`: the shard's replicated time (new sessions start at it), its
-        limits, and its group's format level."""
+        self.time, self.limits = 0, Limits()
+        """Results of the last `probe`: the shard's replicated time (new sessions start at it), and
+        its limits."""
+        self._was_probed = False
         self.probed_until: Nanos = 0
         self._probe_callbacks: list[Callable[[bytes], None]] = []
         self._batching = AdaptiveBatching(), AdaptiveBatching()
@@ -109,24 +138,22 @@ class StorePart:
             proceed(b"")
 
     def probe(self, on_done: Callable[[bytes], None]) -> None:
-        """Read the shard's replicated time, limits and format level into this object. Then call
-        `on_done` with b"", or with an error reply."""
+        """Wait for the shard's group to be at the current format level, and read the shard's
+        replicated time and limits into this object. Then call `on_done` with b"", or with an error
+        reply."""
         self._probe_callbacks.append(on_done)
         if len(self._probe_callbacks) == 1:
-            level = commands.key_range(b"", None, 0, COUNT_ONLY | WITH_LEVEL)
-            self.call(READ, [commands.get_info(), commands.get_limits(), level], self._on_probed)
+            self.forwarder.add(_ProbeFrame(self), self.clock())
 
-    def _on_probed(self, responses: list[Any] | EncodedReply) -> None:
+    def on_probed(self, frame: _ProbeFrame, error: bytes, now: Nanos) -> None:
         callbacks, self._probe_callbacks = self._probe_callbacks, []
-        if not isinstance(responses, EncodedReply):
-            (_, _, self.time, *_), (_, _, limits), (_, _, _, _, _, *level) = responses
-            self.limits = Limits(*limits[: len(Limits._fields)])
-            self.level = level[0] if level else FIRST_LEVEL
+        if not error:
+            self.time, self.limits, self._was_probed = frame.time, frame.limits, True
             idle_max = idle_seconds(self.limits.session_timeout)
             self.buffer.session_created_at, self.buffer.session_idle_max = self.time, idle_max
-            self.probed_until = self.clock() + int(idle_max * SECOND)
+            self.probed_until = now + int(idle_max * SECOND)
         for callback in callbacks:
-            callback(responses if isinstance(responses, EncodedReply) else b"")
+            callback(error)
 
     def call(
         self, mode: int, requests: Sequence[commands.Command], on_done: ResponsesCallback
@@ -183,7 +210,17 @@ class StorePart:
     def add_batch(self, batch: CommandBatch, now: Nanos) -> None:
         """Send a batch of key/value requests to the shard, in a frame of its own."""
         self._in_flight[batch.mode] += 1
-        self.forwarder.add(_BatchFrame(self, batch), now)
+        frame = _BatchFrame(self, batch)
+        if self._was_probed:
+            self.forwarder.add(frame, now)
+        else:
+            self.probe(partial(self._add_probed, frame))
+
+    def _add_probed(self, frame: _BatchFrame, error: bytes) -> None:
+        if error:
+            frame.finish(error, self.clock())
+        else:
+            self.forwarder.add(frame, self.clock())
 
     def on_frame_done(self, mode: int, now: Nanos) -> None:
         self._in_flight[mode] -= 1

@@ -78,8 +78,8 @@ class SubscriberReports:
     def on_feed(self, route: Route, has_reports: bool | None) -> None:
         """Handle what the end of a poll for published messages shows about the group at `route`.
         `has_reports` is True if the group's leader has this gateway's subscriber counts. If it is
-        False, send all counts again. It is None if the group did not answer or does not accept such
-        counts."""
+        False, send all counts again. It is None if the group did not answer, or is no longer
+        polled."""
         group = self._groups.get(route.group) or self._groups.setdefault(route.group, _Group(route))
         if not (has_reports and group.is_active):
             group.is_active, group.starts_anew = has_reports is not None, True

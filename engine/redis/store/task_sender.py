@@ -13,12 +13,9 @@ from functools import partial
 from operator import attrgetter
 
 from engine.kv.commands import SESSION_EXPIRED, STALE
-from engine.kv.format_level import EFFECTS_LEVEL
 from engine.redis.executor.requests import KILL, READS, WAITS, WRITES, Result, Task
-from engine.redis.lua.process import LuaProcess
 from engine.redis.replies import (
     CLUSTER_DOWN,
-    NEEDS_UPGRADE,
     NULL_ARRAY,
     OUTAGES,
     UNKNOWN_OUTCOME,
@@ -26,19 +23,13 @@ from engine.redis.replies import (
     encode_reply,
     store_error,
 )
-from engine.redis.store.fallback import Fallback
 from engine.redis.store.in_flight_frame import FRAME_TIMEOUT
 from engine.redis.store.jobs import BYTES_MAX, Share
 from engine.redis.store.store_part import StorePart
 from engine.redis.store.task_frames import NO_SESSION, TaskFrame
 from engine.redis.store.task_sessions import TaskSessions
 from engine.replica.batching import AdaptiveBatching
-from engine.sansio import NEVER, SECOND, Nanos
-
-LEVEL_GRACE: Nanos = 2 * SECOND
-"""Time for which a command is retried if it needs a higher format level than the store has. A new
-store reaches that level shortly after it starts."""
-LEVEL_PAUSE: Nanos = SECOND // 50
+from engine.sansio import NEVER, Nanos
 
 TASKS_MAX = 1 << 14
 
@@ -82,13 +73,13 @@ class TaskSender:
     in frames to the executor at the shard's leader. It implements
     `engine.redis.store.forwarder.Sender`."""
 
-    def __init__(self, part: StorePart, lua: LuaProcess, on_done: ShareCallback) -> None:
-        self._part, self._forwarder, self._lua, self._on_done = part, part.forwarder, lua, on_done
+    def __init__(self, part: StorePart, on_done: ShareCallback) -> None:
+        self._part, self._forwarder, self._on_done = part, part.forwarder, on_done
         self._writes, self._reads = _Lane(WRITES), _Lane(READS)
         self._blocking: list[Share] = []
         self._waiting: dict[Share, TaskFrame] = {}
         self.sessions = TaskSessions(part)
-        self._paused_until: Nanos = 0
+        self._is_probing = False
         self._is_down = False
         """True from the time that a request to the shard has gone unanswered until the shard
         responds to a test request."""
@@ -132,40 +123,29 @@ class TaskSender:
     # --- sending ----------------------------------------------------------------------------------
 
     def due_at(self, now: Nanos) -> Nanos:
-        due_at = now if self._blocking else min(self._writes.due_at(now), self._reads.due_at(now))
-        if self._is_down and self._paused_until == NEVER:
-            return min([_timeout_at(one) for one in self._blocking], default=NEVER)
-        return max(due_at, self._paused_until)
+        if not self._is_probing:
+            return now if self._blocking else min(self._writes.due_at(now), self._reads.due_at(now))
+        return min(map(_timeout_at, self._blocking), default=NEVER) if self._is_down else NEVER
 
     def send_due(self, now: Nanos) -> None:
-        if self._paused_until == NEVER:
+        if self._is_probing:
             for share in [one for one in self._blocking if _timeout_at(one) <= now]:
                 self._blocking.remove(share)
                 self._on_done(share, [CLUSTER_DOWN])
-        elif self._part.level >= EFFECTS_LEVEL and now < self._part.probed_until:
+        elif now < self._part.probed_until:
             self._send(now)
         else:
-            self._paused_until = NEVER
+            self._is_probing = True
             self._part.probe(self._on_probed)
 
     def _on_probed(self, error: bytes) -> None:
-        now, self._paused_until = self._part.clock(), 0
-        self._is_down = error in OUTAGES
+        self._is_probing, self._is_down = False, error in OUTAGES
         self._forwarder.wake(self)
-        if not error and self._part.level >= EFFECTS_LEVEL:
-            return
-        blocking, self._blocking = self._blocking, []
-        for share in blocking:
-            self._deliver([share], [error or NEEDS_UPGRADE], now)
-        for lane in (self._writes, self._reads):
-            if error:
-                failed, lane.shares = lane.shares, []
-                self._deliver(failed, [error] * sum([len(share.jobs) for share in failed]), now)
-            elif lane.shares and not lane.is_busy:
-                shares = lane.take()
-                on_done = partial(self._on_lane_done, lane, shares)
-                tasks, scripts = _contents(shares)
-                Fallback(self._part, self._lua, tasks, scripts, on_done)
+        if error:
+            failed = [*self._blocking, *self._writes.shares, *self._reads.shares]
+            self._blocking, self._writes.shares, self._reads.shares = [], [], []
+            for share in failed:
+                self._on_done(share, [error] * len(share.jobs))
 
     def _send(self, now: Nanos) -> None:
         forwarder, route = self._forwarder, self._part.route
@@ -221,13 +201,11 @@ class TaskSender:
         done = results.index(None) if results[-1] is None else lane.tasks_max
         lane.tasks_max = min(done + done // 2 + 4, TASKS_MAX)
         unsent = sum([len(share.jobs) for share in shares]) - len(results)
-        self._on_lane_done(lane, shares, [*results, *[None] * unsent])
-
-    def _on_lane_done(self, lane: _Lane, shares: list[Share], results: Sequence[Result]) -> None:
-        now, lane.is_busy = self._part.clock(), False
+        results, start, lane.is_busy = [*results, *[None] * unsent], 0, False
         lane.batching.on_replies_sent(len(shares), len(lane.shares), now)
         self._forwarder.wake(self)
-        self._deliver(shares, results, now)
+        for share in shares:
+            self._on_done(share, results[start : (start := start + len(share.jobs))])
 
     def _on_wait_done(self, share: Share, frame: TaskFrame, error: bytes, now: Nanos) -> None:
         del self._waiting[share]
@@ -235,15 +213,6 @@ class TaskSender:
         if not results or (results[0] is None and not frame.tasks):  # it was cancelled
             results = [encode_reply(NULL_ARRAY, share.jobs[0].task[1])]
         self._on_done(share, results)
-
-    def _deliver(self, shares: list[Share], results: Sequence[Result], now: Nanos) -> None:
-        start = 0
-        for share in shares:
-            own = results[start : (start := start + len(share.jobs))]
-            if own[0] is NEEDS_UPGRADE and now < share.pipeline.started_at + LEVEL_GRACE:
-                own = [None] * len(own)
-                self._paused_until = max(self._paused_until, now + LEVEL_PAUSE)
-            self._on_done(share, own)
 
 
 def _timeout_at(share: Share) -> Nanos:

@@ -99,8 +99,8 @@ class RedisSource:
 
     def databases(self) -> Iterator[int]:
         """Select each database to import in turn, and yield its number. Databases that INFO does
-        not list are tried too, because the source may be an engine store of release 0.3, whose INFO
-        lists only database 0."""
+        not list are tried too, because the INFO of an engine store leaves out the keys of a group
+        whose leader answers late."""
         listed = {int(name[2:]) for name in self._info if name[:2] == "db" and name[2:].isdigit()}
         if self._redis.database is None:
             numbers = sorted({*listed, *range(DATABASES)})

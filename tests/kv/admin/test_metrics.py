@@ -94,10 +94,10 @@ def test_values() -> None:
 
 
 def test_current_values_among_the_counters_are_gauges_too() -> None:
-    poll = cluster_status(status(1, counters={"redis_clients": 7, "redis_leases": 8}))
+    poll = cluster_status(status(1, counters={"redis_clients": 7, "redis_port": 8}))
     for gauge, old_name, expected in (
         ("redis_connected_clients", "redis_clients_total", 7),
-        ("redis_tracked_leases", "redis_leases_total", 8),
+        ("redis_listen_port", "redis_port_total", 8),
     ):
         assert f"# TYPE {PREFIX}{gauge} gauge" in text(poll)
         assert value(poll, gauge, 1) == value(poll, old_name, 1) == expected

@@ -18,7 +18,6 @@ from shards.running_store import sharded_store
 from support import WATCHDOG, import_or_skip
 
 from engine.kv.client import Store, key_records, members
-from engine.kv.client.key_import import KeyImport
 from engine.redis.databases import key_prefix
 from engine.redis.transfer import command_export, redis_import, source, source_rows
 from engine.redis.transfer.connection import RedisConnection
@@ -231,14 +230,6 @@ def test_everything_that_is_left_out_is_named(kv, store, theirs, url, monkeypatc
     assert (ran.code, result["exit_code"], result["keys"], len(result["left_out"])) == (6, 6, 1, 6)
     omission = {"database": 0, "key": "member", "reason": "the store has no type list"}
     assert omission in result["left_out"]
-
-
-def test_store_of_level_3_gets_no_consumer_groups(kv, store, theirs, url, monkeypatch):
-    fill(theirs)
-    monkeypatch.setattr(KeyImport, "_level", lambda *_: 3)
-    ran = kv("import", url)
-    assert (ran.code, ran.err.count("consumer groups need format level 4")) == (6, 3)
-    assert [store.members(key) is None for key in ("plain", "stream")] == [False, True]
 
 
 def after_each(monkeypatch, name, action):

@@ -25,7 +25,7 @@ from support import WATCHDOG, ci_or_full, eventually, import_or_skip
 
 from engine.kv.client.store import Store
 from engine.kv.commands import ROWS_MAX
-from engine.redis.datatypes.keyspace import KEYS_MAX
+from engine.redis.commands.multi import WATCHED_KEYS_MAX
 
 pytestmark = pytest.mark.processes
 
@@ -319,8 +319,8 @@ def test_errors_name_the_size_and_the_limit(gateways: Addresses) -> None:
             figures = b"(it has 1,048,577 bytes, and the limit is 1,048,576)"
             assert figures in wire.call("mset", "a", "v", "b", value)
             assert figures in wire.call("getset", "a", value)
-            reply = wire.call("watch", *map(str, range(KEYS_MAX + 1)))
-            assert b"at most %d keys, not %d" % (KEYS_MAX, KEYS_MAX + 1) in reply
+            reply = wire.call("watch", *map(str, range(WATCHED_KEYS_MAX + 1)))
+            assert b"at most %d keys, not %d" % (WATCHED_KEYS_MAX, WATCHED_KEYS_MAX + 1) in reply
 
 
 def test_renamed_key_expires(gateways: Addresses) -> None:

@@ -11,6 +11,7 @@ from engine.kv.containers import ID_MIN
 from engine.kv.state.state_machine import KvStateMachine
 from engine.redis.datatypes.keyspace import ANY_SLOT, Keyspace
 from engine.redis.executor.requests import WRITES
+from engine.redis.executor.subscribers import Subscribers
 from engine.redis.executor.tasks import TaskRunner
 from engine.redis.lua.process import LuaProcess
 from engine.redis.lua.protocol import LuaCall
@@ -37,7 +38,7 @@ def test_scripts_that_have_ended_are_freed():
     scripts = {digest: b"return redis.call('incr', 'n')"}
     with closing(LuaProcess()) as lua:
         lua.wait_until = NEVER
-        runner = TaskRunner(Keyspace(KvStateMachine(), 0, 0, ID_MIN), lua, len, {})
+        runner = TaskRunner(Keyspace(KvStateMachine(), 0, 0, ID_MIN), lua, Subscribers(), None)
         replies = [result_of(runner.run(task, scripts, WRITES)) for _ in range(20)]
     assert replies[-1] == b":20\r\n"
     assert count_calls() <= before

@@ -22,7 +22,7 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.kv.client import operations
 from engine.kv.commands import SESSION_EXPIRED
-from engine.kv.format_level import QUEUES_LEVEL
+from engine.kv.format_level import CURRENT_LEVEL
 from engine.redis.executor.deliveries import SWEEPS_MAX
 from engine.redis.executor.requests import Result
 from engine.redis.replies import (
@@ -144,7 +144,7 @@ class RedisTraffic:
     def _is_ready(self, handler: Any) -> bool:
         if self._is_sharded and not (handler.is_sharded and handler.store.configuration.groups):
             return False
-        return bool(handler.store.format_level >= QUEUES_LEVEL)
+        return bool(handler.store.format_level >= CURRENT_LEVEL)
 
     # --- checks ----------------------------------------------------------------------------------
 
