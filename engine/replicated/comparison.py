@@ -10,8 +10,8 @@ command differ after all later ones.
 | no majority can agree | the class is not deterministic, and the group halts |
 | a difference, but none of the above yet | calls wait, so all replicas reach the same command |
 
-A follower of release 0.3 replies only if the leader's digest differs from its own. It then sends
-its *trail*, the checksums of its latest commands.
+Each round, the leader requests every follower's digest. To a follower that differs it also sends
+its own, and gets that follower's *trail*, the checksums of its latest commands.
 """
 
 from __future__ import annotations
@@ -27,20 +27,12 @@ if TYPE_CHECKING:
     from engine.raft.membership import Membership
     from engine.replicated.state_machine import ClassStateMachine
 
-ROUNDS_PER_PROBE = 64
-"""Maximal number of the leader's periodic checksum comparisons that pass before it again sends
-`GetClassDigest` to a follower that has never answered that request. Such a follower may run release
-0.3, which does not know it."""
-
 
 class FollowerDigests:
     """What the leader knows about one follower's digest, the running checksum of its state, and
     whether it agrees with the leader's."""
 
     def __init__(self) -> None:
-        self.is_upgraded = False
-        """True once the follower has shown that it runs a release later than 0.3."""
-        self.rounds = 0
         self.latest = -1, 0
         """The follower's last report: the number of commands that it had run, and its running
         checksum after them."""
@@ -67,29 +59,14 @@ class DigestComparison:
     def _peers(self) -> dict[int, FollowerDigests]:
         return {member: self.follower(member) for member in self._membership.peers}
 
-    def on_connect(self, member: int) -> None:
-        """Forget which release a follower runs when it reconnects, since it may have been restarted
-        with another one."""
-        self.follower(member).is_upgraded, self.follower(member).rounds = False, 0
-
-    @property
-    def are_all_upgraded(self) -> bool:
-        return all(one.is_upgraded for one in self._peers().values())
-
     def requests(self, machine: ClassStateMachine) -> Iterator[tuple[int, object]]:
         """Yield (member, message) for each message that the leader sends in one round of comparing
         digests."""
         is_disputed = self.is_disputed
         for member, one in self._peers().items():
-            rounds = one.rounds = one.rounds + 1
-            is_power_of_two = rounds & (rounds - 1) == 0
-            if one.is_upgraded or is_power_of_two or rounds % ROUNDS_PER_PROBE == 0:
-                yield member, GetClassDigest(bool(one.difference) and not is_disputed)
-            digest = StateDigest(self._leader, machine.revision, machine.digest)
-            if is_disputed and not one.is_upgraded and one.latest[0] != machine.revision:
-                yield member, digest._replace(digest=1 << 32)  # differs from any
-            elif not one.difference and (one.differs_at is not None or not one.is_upgraded):
-                yield member, digest
+            yield member, GetClassDigest(bool(one.difference) and not is_disputed)
+            if one.differs_at is not None and not one.difference:
+                yield member, StateDigest(self._leader, machine.revision, machine.digest)
 
     def on_digest(
         self, machine: ClassStateMachine, member: int, revision: int, digest: int
@@ -121,7 +98,7 @@ class DigestComparison:
         one.difference = describe_difference(ours, theirs)
         return one.difference
 
-    def _is_confirmed(self, revision: int) -> bool:
+    def is_confirmed(self, revision: int) -> bool:
         """Return whether a majority is known to have the same digest as the leader up to command
         number `revision`."""
         return self._membership.has_quorum(
@@ -136,20 +113,14 @@ class DigestComparison:
         if not self.has_difference:
             return False
         found = [one.differs_at for one in self._peers().values() if one.differs_at is not None]
-        return bool(found) and not self._is_confirmed(max(found))
-
-    def may_resume(self, revision: int) -> bool:
-        """Return whether a group that stopped serving at command number `revision`, because its
-        replicas differed, may serve again. A majority must agree with the leader's state, and no
-        replica may run release 0.3, which would stay halted."""
-        return self.are_all_upgraded and self._is_confirmed(revision)
+        return bool(found) and not self.is_confirmed(max(found))
 
     def successor(self, revision: int) -> int:
         """Return a voter that should take over as leader, because it belongs to a majority whose
         digest after command number `revision` differs from the leader's. Return 0 if there is none.
         """
         peers = self._peers()
-        for member, one in sorted(peers.items(), key=lambda item: not item[1].is_upgraded):
+        for member, one in peers.items():
             same = {other for other in peers if peers[other].latest == one.latest}
             is_rival = one.differs_at is not None and one.latest[0] == revision
             is_voter = member in self._membership.all_voters

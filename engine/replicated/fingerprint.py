@@ -39,8 +39,9 @@ from engine.replicated.values import is_own_file, is_own_module
 
 VERSION = 2
 """Highest format version of the log entry that records the fingerprint (checksums) of a replicated
-class's code. A group switches to version 2 when it first needs arguments that release 0.3 cannot
-decode, or resumes after a halt. Release 0.3 refuses version 2."""
+class's code. A group switches to version 2 when it first gets arguments in the `EXTENDED`
+encoding, or resumes after a halt. At version 1, as in the logs of release 0.3, neither has an
+effect."""
 SHOWN_MAX = 5
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _IGNORED_FIELDS = ("annotation", "returns", "type_comment", "kind", "ctx")

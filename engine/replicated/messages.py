@@ -1,8 +1,7 @@
 """Messages with which the replicas of a class compare their digests (running checksums), and repair
 a replica that differs.
 
-Release 0.3 knows only `CommandTrail` and the store's `StateDigest`, whose index field then holds a
-revision.
+They also use the store's `StateDigest`, whose index field then holds a revision.
 """
 
 # No `from __future__ import annotations` here: the codec needs the types.

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, cast
 
 import msgpack  # type: ignore[import-untyped]
 
-from engine.kv.format_level import EFFECTS_LEVEL
 from engine.kv.server.request_handler import Frames, KvRequestHandler
 from engine.kv.validation import unpack_frame, well_formed_read
 from engine.raft.node import NO_NODE
@@ -47,8 +46,6 @@ class QueryRequestHandler(KvRequestHandler):
         self, machine: ClassStateMachine, quarantine: Callable[[str], None], queries: QueryRunner
     ) -> None:
         super().__init__(machine, quarantine)
-        # Higher format levels only add Redis features, and would lock out release 0.3.
-        self.levels.level_max = EFFECTS_LEVEL
         self._queries = queries
         self._output = redirect_stdout(LogOutput())
         self._rounds: deque[tuple[tuple[InFlight, Nanos], Frames]] = deque()

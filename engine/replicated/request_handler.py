@@ -36,12 +36,7 @@ from engine.replicated.outside_state import OutsideState
 from engine.replicated.query_process import QueryRunner
 from engine.replicated.query_rounds import QueryRequestHandler
 from engine.replicated.repair import StateDownload, StateOffer
-from engine.replicated.state_machine import (
-    HALT_ENTRY,
-    NEEDS_UPGRADE,
-    RESUME_ENTRY,
-    ClassStateMachine,
-)
+from engine.replicated.state_machine import HALT_ENTRY, RESUME_ENTRY, ClassStateMachine
 from engine.replicated.trail import digest_at
 from engine.replicated.values import EXTENDED, attributes_of
 from engine.runtime.stderr_log import ThrottledLog, log_error, log_info, log_warning
@@ -55,7 +50,7 @@ FILE_BYTES_MAX = 1 << 20
 HALT_ADVICE = "; `engine chaos` with the class looks for the cause"
 NO_MAJORITY = f", and no majority agrees{HALT_ADVICE}"
 """Suffix of the halt message when no majority of the replicas agrees. A halt with this suffix is
-final. One without it comes from release 0.3, which halted at any difference, and may be resumed."""
+final. Logs and snapshots of release 0.3 may have a halt without it, which a majority can end."""
 DISPUTED = "the replicas differ, and more of them must answer to show which state is the majority's"
 DIFFERS, REPAIRED = "differs from the leader", "repaired"
 EMPTY_ENTRY = b"\x03"
@@ -168,15 +163,10 @@ class ClassRequestHandler(QueryRequestHandler):
         if self._is_disputed:
             self.reply_rejected(batch, DISPUTED, NO_NODE, unknown=False)
             return
-        if version < VERSION and (extended := [one for one in batch if EXTENDED in one[1]]):
-            if self._comparison.are_all_upgraded:
-                version = VERSION
-            elif self._is_leader:
-                self.reply_rejected(extended, NEEDS_UPGRADE, NO_NODE, unknown=False)
-                batch = [one for one in batch if EXTENDED not in one[1]]
+        if version < VERSION and any(EXTENDED in frame for _, frame in batch):
+            version = VERSION
         yield from self._binding_proposals(version)
-        if batch:
-            yield from super().build_proposals(batch)
+        yield from super().build_proposals(batch)
 
     def _binding_proposals(self, version: int) -> list[Propose]:
         """Return a list with one Raft proposal: a log entry, in the format `version`, that makes
@@ -331,15 +321,10 @@ class ClassRequestHandler(QueryRequestHandler):
                 return [
                     self._proposal(HALT_ENTRY + f"{reason}: {difference}{NO_MAJORITY}".encode())
                 ]
-        elif machine.halt_reason and comparison.may_resume(machine.revision):
+        elif machine.halt_reason and comparison.is_confirmed(machine.revision):
             return [*self._binding_proposals(VERSION), self._proposal(RESUME_ENTRY)]
         needs_entry, self._needs_entry = self._needs_entry, False
         return [self._proposal(EMPTY_ENTRY)] if needs_entry else []
-
-    def on_connect(self, link: Link) -> None:
-        super().on_connect(link)
-        if member := self.replica.raft.membership.member_at(link):
-            self._comparison.on_connect(member)
 
     def on_peer_message(self, link: Link, message: object) -> None:
         machine, now = self.state_machine, self.replica.environment.now()
@@ -368,7 +353,6 @@ class ClassRequestHandler(QueryRequestHandler):
     def _on_report(self, member: int, report: ClassDigest | CommandTrail) -> None:
         machine, comparison = self.state_machine, self._comparison
         if isinstance(report, ClassDigest):
-            comparison.follower(member).is_upgraded = True
             comparison.on_digest(machine, member, report.revision, report.digest)
             self._needs_entry |= report.needs_entry
         elif difference := comparison.on_trail(machine, member, report):

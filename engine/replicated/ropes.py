@@ -3,8 +3,7 @@ computed without joining the parts.
 
 The plain encoding of a value repeats a shared object once for each path that leads to it, which can
 add up to petabytes. A rope stores that object only once. Its checksum is still that of the plain
-encoding. So the checksum does not depend on which equal values are the same object, and all
-releases agree on it.
+encoding. So the checksum does not depend on which equal values are the same object.
 """
 
 from __future__ import annotations

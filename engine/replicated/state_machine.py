@@ -10,9 +10,9 @@ There are three kinds of log entry in addition to those of the store::
     03 "halt" TEXT    the replicas differ: all calls are refused from here on, with this reason
     03 "resume"       ends a halt, if the binding has version 2
 
-The digest is computed exactly as in release 0.3, even where this release gives a call a better
-outcome. Both releases may run in one group, and a replay must arrive at the digest that it had
-before.
+The digest is part of the stored format, since a replay must arrive at the digest that it had
+before. So it is computed as for the logs of release 0.3, even where a call now has a better
+outcome.
 
 A snapshot begins with the following chunks. The chunks of an empty store come after them, and hold
 the sessions::
@@ -67,9 +67,8 @@ from engine.replicated.trail import ROWS_MAX, UNCHECKED, CheckSchedule, Row
 from engine.replicated.values import EXTENDED, UnsupportedValue, attributes_of, set_attributes
 
 HALT_ENTRY, RESUME_ENTRY = b"\x03halt", b"\x03resume"
-NEEDS_UPGRADE = (
-    "an argument with many shared objects, a deep one, or a time zone of pytz or dateutil needs a "
-    "release after 0.3 on all replicas, and all must be running"
+_NOT_BOUND = (
+    "Nothing was done: the group was not ready for the encoding of an argument; call again."
 )
 STORE_OPERATIONS = (commands.CONFIGURE, commands.COMPACT, commands.END_SESSION)
 STORE_READS = (commands.INFO, commands.LIMITS)
@@ -213,7 +212,7 @@ class ClassStateMachine(KvStateMachine):
         was_checked, self._is_checked = self._is_checked, False
         results: list[Any] = []
         if _EXTENDED_START in arguments and self._lacks_version_for(arguments):
-            outcome = failure(self.definition, f"Nothing was done: {NEEDS_UPGRADE}.")
+            outcome = failure(self.definition, _NOT_BOUND)
         else:
             limit = self.limits.value_bytes
             outcome = run_method(self.definition, self.instance, method, arguments, results, limit)

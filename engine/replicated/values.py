@@ -24,8 +24,7 @@ with a NUMBERED value for each container, so it is flat however deep the value i
 too large or too deep in the plain encoding is sent as `EXTENDED` and its saved encoding.
 
 A time in a zone of `engine.replicated.time_zones` is LIBRARY with two items: the time in a
-`timezone` that is named `ZONE_MARK` and the zone's name, and its offset. Release 0.3 reads that as
-a time with a fixed offset.
+`timezone` that is named `ZONE_MARK` and the zone's name, and its offset.
 
 Worked example: `(1, "a")` is 93 c7 00 05 01 a1 61.
 """
@@ -54,8 +53,8 @@ from engine.replicated import time_zones
 from engine.replicated.ropes import LEAF_BYTES, Piece, compare, concatenate, depth_limit, size_of
 
 EXTENDED = b"\xc1engine 2\xc1"
-"""Prefix of an encoded value that needs a release after 0.3. It is deliberately invalid msgpack, so
-that release 0.3 refuses the value instead of misreading it."""
+"""Prefix of a value that is not in the plain encoding, or of arguments with a `ZONE_MARK`. It is
+invalid msgpack, so no plain value begins with it."""
 ZONE_MARK = "\0zone "
 PLAIN_BYTES_MAX = 3 << 19
 
@@ -370,8 +369,8 @@ class ValueCodec:
     named `home`. Its methods raise UnsupportedValue.
 
     If `keeps_zones` is False, zones of pytz and dateutil are encoded as plain offsets; checksums
-    use this form, so that all releases agree. With `converts_numpy`, NumPy scalars are encoded as
-    the corresponding Python values.
+    use this form, on which stored digests depend. With `converts_numpy`, NumPy scalars are encoded
+    as the corresponding Python values.
     """
 
     def __init__(
@@ -405,8 +404,8 @@ class ValueCodec:
         time. The result is bytes or a `Rope`, a byte string made of shared parts, which avoids
         really copying such objects.
 
-        Without `any_depth`, a value that is nested too deeply for msgpack is unsupported, as in
-        release 0.3.
+        Without `any_depth`, a value that is nested too deeply for msgpack is unsupported. Stored
+        digests depend on that.
         """
         if self._is_tree(value, may_repeat=True):
             return self.pack_tree(value)

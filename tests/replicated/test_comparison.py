@@ -24,7 +24,6 @@ def compared(digests):
     comparison = DigestComparison(1, Membership(1, initial_configuration(members)))
     for member, digest in enumerate(digests, 2):
         if digest != "-":
-            comparison.follower(member).is_upgraded = True
             comparison.on_trail(MACHINE, member, CommandTrail(2, trail(ord(digest))))
     return comparison
 
@@ -40,7 +39,7 @@ def compared(digests):
 def test_majority_decides(digests, expected):
     comparison = compared(digests)
     found = {
-        "repair": GetClassDigest(True) in dict(comparison.requests(MACHINE)).values(),
+        "repair": GetClassDigest(True) in [one for _, one in comparison.requests(MACHINE)],
         "step down": comparison.successor(2),
         "halt": comparison.hopeless_difference(MACHINE),
     }
@@ -54,13 +53,15 @@ def test_agreement_before_the_difference_confirms_nothing():
     assert comparison.is_disputed
 
 
-def test_silent_follower_of_release_0_3_is_made_to_answer_only_in_a_dispute():
-    for digests, is_own in (("a-", True), ("b-", False)):
-        sent = [one for to, one in compared(digests).requests(MACHINE) if to == 3]
-        assert [one.digest == MACHINE.digest for one in sent if type(one) is StateDigest] == [
-            is_own
-        ]
+def test_leader_requests_every_digest_and_the_trail_of_a_follower_that_differs():
+    comparison = compared("--")
+    comparison.on_digest(MACHINE, 3, 2, ord("b"))
+    assert list(comparison.requests(MACHINE)) == [
+        (2, GetClassDigest(False)),
+        (3, GetClassDigest(False)),
+        (3, StateDigest(1, 2, MACHINE.digest)),
+    ]
 
 
-def test_halt_ends_only_with_a_majority_and_without_release_0_3():
-    assert [compared(one).may_resume(2) for one in ("ab", "a-", "bc")] == [True, False, False]
+def test_only_a_majority_confirms_the_state():
+    assert [compared(one).is_confirmed(2) for one in ("ab", "a-", "bc")] == [True, True, False]

@@ -149,9 +149,9 @@ def test_shared_objects_and_deep_chains_cost_their_size(width, stages):
     assert [*steady.machine.state_hash()] != [*restarted.machine.state_hash()]
 
 
-def test_argument_that_release_0_3_cannot_read_needs_version_2_of_the_binding():
+def test_argument_in_the_extended_encoding_needs_version_2_of_the_binding():
     replica, shared = Replica("Box"), [[bytes(10_000)]] * 1000
-    with pytest.raises(MethodFailed, match=r"Nothing was done: .* after 0\.3"):
+    with pytest.raises(MethodFailed, match="Nothing was done"):
         replica.call("put", "a", shared)
     replica.machine.apply(CLASS_ENTRY + replica.machine.binding._replace(version=2).encode())
     replica.machine.apply(replica.binding)
