@@ -132,6 +132,37 @@ def test_replica_that_differs_from_the_majority_is_repaired(tmp_path, role):
         assert ledger.deposit("bob") == (2, 0, b"")
 
 
+HALTING = """
+from pathlib import Path
+
+from engine.replicated import command
+from engine.replicated.request_handler import HALT_ENTRY, ClassRequestHandler
+
+if Path(__file__).with_name("halt").exists():
+    ClassRequestHandler._compare_followers = lambda self: [self._proposal(HALT_ENTRY + b"differs")]
+
+
+class Echo:
+    @command
+    def echo(self, value):
+        return value
+"""
+
+
+def test_halt_in_the_log_that_is_not_final_ends_when_a_majority_agrees(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    (path := tmp_path / "halting.py").write_text(HALTING)
+    cls, data = load_class(f"{path}:Echo").cls, tmp_path / "data"
+    (tmp_path / "halt").touch()
+    with Replicas(cls, data):
+        eventually(lambda: [*figure(data, "halted").values()] == [1, 1, 1], "the halt")
+    (tmp_path / "halt").unlink()
+    with Replicas(cls, data), connect(cls, data, timeout=WATCHDOG) as client:
+        eventually(lambda: (data / "1/class").read_text().endswith('"version": 2}'), "version 2")
+        eventually(lambda: [*figure(data, "halted").values()] == [0, 0, 0], "the end of the halt")
+        assert client.echo(1) == 1
+
+
 def test_class_attribute_is_reported_and_survives_a_restart(tmp_path):
     cls, data = examples.WithClassAttribute, tmp_path / "data"
     with Replicas(cls, data, 1), connect(cls, data, timeout=WATCHDOG) as client:
