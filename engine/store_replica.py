@@ -27,6 +27,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, cast
 
 from engine.kv.server.disk_watch import measure_share
+from engine.kv.server.peer_releases import check_peer_releases
 from engine.kv.server.process import Quarantine, serve
 from engine.kv.server.restart import RestartHandler
 from engine.record import Record
@@ -83,6 +84,7 @@ def serve_replica(
         from engine.replicated.request_handler import ServedClass
 
         served_class = ServedClass(load_class(options.class_name), folder)
+    check_peer_releases(config)
     if options.only_checks:
         _load_remaining_parts(config, has_gateway=options.gateway_factory is not None)
         return

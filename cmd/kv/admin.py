@@ -242,7 +242,7 @@ def _store_problem(store: Deployment) -> str | None:
 
 
 def _differing_versions(statuses: dict[int, Status]) -> dict[int, str]:
-    """Return a suffix such as ", version 0.4.0" for each replica's status line, by id. Return {} if
+    """Return a suffix such as ", version 1.2.3" for each replica's status line, by id. Return {} if
     all replicas run the same version."""
     from engine.kv.admin.cluster_control import version_of
 

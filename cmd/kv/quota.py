@@ -53,7 +53,7 @@ def quota_arguments(flags: Namespace) -> list[str]:
 
 
 def quota_json(status: Status) -> dict[str, object] | None:
-    """Return the quota of a replica for JSON; None for releases before 0.3."""
+    """Return the quota of a replica for JSON; None if it has none."""
     from engine.kv.quota import quota_of
 
     figures = quota_of(dict(status.figures))
@@ -61,8 +61,8 @@ def quota_json(status: Status) -> dict[str, object] | None:
 
 
 def quota_suffix(status: Status) -> str:
-    """Return the text ", quota …" for a replica's line in `engine kv status`; "" if its release
-    reports no quota."""
+    """Return the text ", quota …" for a replica's line in `engine kv status`; "" if it has no
+    quota."""
     from engine.kv.quota import quota_of
 
     figures = quota_of(dict(status.figures))
@@ -119,7 +119,7 @@ def _set_quota(flags: Namespace, endpoints: ClusterEndpoints | None) -> None:
 
 
 def _describe(status: Status) -> str:
-    return quota_suffix(status).removeprefix(", quota ") or "unknown: it runs an older release"
+    return quota_suffix(status).removeprefix(", quota ") or "no quota"
 
 
 def _print_groups(flags: Namespace, store: Deployment) -> int:

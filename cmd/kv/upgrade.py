@@ -46,12 +46,14 @@ def upgrade(argv: list[str]) -> int:
     flags, command = parser.parse_args(argv[:end]), argv[end + 1 :]
     if end < len(argv) and not command:
         raise UsageError("A command that restarts a replica must follow `--`.")
+    from engine.kv.admin.cluster_control import check_releases
     from engine.kv.admin.upgrade import GroupUpgrade
 
     groups = _groups(flags)
     has_timeout = any(word.partition("=")[0] == "--timeout" for word in argv[:end])
-    # A command that restarts a host restarts the replicas of later groups too.
-    earlier = {name: one.statuses(DOWN_SECONDS) for name, one in groups.items() if command and name}
+    earlier = {name: one.statuses() for name, one in groups.items()}
+    for name, statuses in earlier.items():
+        check_releases(statuses, name)
     restarted: list[dict[str, object]] = []
     for name, endpoints in groups.items():
         prefix = f"{name}: " if name else ""
@@ -61,12 +63,12 @@ def upgrade(argv: list[str]) -> int:
             endpoints, command, flags.timeout, report, neighbours, is_patient=not has_timeout
         )
         try:
-            for replica in steps.run(earlier.get(name or "", {})):
+            # A command that restarts a host restarts the replicas of later groups too.
+            for replica in steps.run(earlier[name] if command and name else {}):
                 restarted.append({"group": name, **replica._asdict()})
                 if not flags.json:
-                    version = f"version {replica.version or 'unknown'}"
                     took = f"in {replica.seconds:.1f} s" if replica.seconds else "with its host"
-                    result = f"restarted {took}, {version}"
+                    result = f"restarted {took}, version {replica.version}"
                     print_lines(
                         f"{prefix}replica {replica.id} (pid {replica.pid}): {result}", flush=True
                     )

@@ -44,10 +44,14 @@ def join(argv: list[str]) -> int:
     health_flags.group_flag(parser)
     redis_flags.group_flags(parser)
     flags = parser.parse_args(argv)
+    from engine.kv.admin.cluster_control import check_releases
+    from engine.kv.store_parts import CONTROLLER, part_name
     from engine.shards.configurations import join_groups
     from engine.shards.deployments.local_store import add_group
 
     store = open_store(flags)
+    if not store.known_problem(CONTROLLER):
+        check_releases(store.admin(CONTROLLER).statuses(), part_name(CONTROLLER))
     if hosts.create_group(flags, store):
         return 0
     groups = flags.group or [add_group(flags.dir, flags.replicas, partial(port_flags, flags))]

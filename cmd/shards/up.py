@@ -37,7 +37,6 @@ The store in {folder} has keys. Once it is sharded, it refuses
   - Redis commands with several keys in different slots, and MULTI over such keys
   - the revision of a single key as the start of a watch of many keys
   - keys of other shards for a lease that has exactly one key now
-  - clients of releases that do not know shards
 This cannot be undone. Repeat the command with --yes to go on."""
 
 

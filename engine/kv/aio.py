@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, Self, Unpack
 
 from engine.arguments import as_integer
-from engine.errors import EngineError, NotFoundError, RefusedError
+from engine.errors import NotFoundError
 from engine.kv import commands
 from engine.kv.client import operations, reads
 from engine.kv.client.connection_aio import Countdown, LoopConnections
@@ -31,7 +31,6 @@ from engine.kv.client.pending_requests import error_of_all
 from engine.kv.client.pipeline import AsyncPipeline, Batches, Pairs, put_requests
 from engine.kv.client.reads import RangeOptions
 from engine.kv.client.store import Cluster, Path, connection_settings
-from engine.kv.client.ttl_support import TtlSupport, level_of
 from engine.kv.client.watches.watch_aio import AsyncWatchStream
 from engine.runtime.forks import process_identity
 from engine.sansio import to_nanos
@@ -60,7 +59,6 @@ class AsyncStore:
     ) -> None:
         self._engine_timeout_ns = None if timeout is None else to_nanos(timeout)
         self._engine_connections = LoopConnections(connection_settings(cluster, token, via))
-        self._engine_ttl_support = TtlSupport()
 
     @property
     def is_sharded(self) -> bool:
@@ -109,24 +107,7 @@ class AsyncStore:
         """Write a key and return the new revision: see `Store.put`."""
         if ttl is None:
             return int(await self.run(operations.put(key, value, lease)))
-        request, support = operations.put_with_ttl(key, value, lease, ttl), self._engine_ttl_support
-        name = request.command[1]
-        is_one_write = support.is_known(name)
-        if not is_one_write:
-            level = await self.run(level_of(name))
-            shard_count = self._engine_connections.current().core.shard_count()
-            is_one_write = support.note_level(name, level, shard_count)
-        if is_one_write:
-            if (revision := await self.run(request)) is not None:
-                return int(revision)
-            support.forget()
-        lease, _ = await self.run(operations.grant_for_put(key, value, lease, ttl))
-        try:
-            return int(await self.run(operations.put_with_own_lease(key, value, lease)))
-        except RefusedError:
-            with suppress(EngineError):  # then the lease ends with its ttl
-                await self.run(operations.in_shard_of(key, operations.lease_revoke(lease)))
-            raise
+        return int(await self.run(operations.put_with_ttl(key, value, lease, ttl)))
 
     async def put_many(self, pairs: Pairs, *, lease: int = 0) -> int:
         """Write many keys together, and return their number: see `Store.put_many`."""

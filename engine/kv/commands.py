@@ -39,19 +39,17 @@ For a container (`engine.kv.containers`), a row of RANGE has an empty value, and
 highest byte of its version. MEMBERS returns the container's rows from `row` on, within the limits
 of RANGE. For a sorted set it returns only the rows that are ordered by member. For a stream it
 returns the rows of consumer groups (all but the rows "q") only if the limit has the flag
-`WITH_GROUPS`, since clients of 0.3 would take them for entries. `at` is the Unix time in
+`WITH_GROUPS`. `at` is the Unix time in
 milliseconds at which the key expires, or 0 if it was given none. `engine.kv.state.effects` has the
 arguments of EFFECTS.
 
-Some reads have further forms, whose answer has one more field. They are not ops of their own, since
-a replica drops a frame with an unknown op; a replica of an older release answers these forms
-without the extra field, which the client detects at once:
+Some reads have further forms, whose answer has one more field:
 
 * RANGE with the flag AT_REVISION reads the keys as they were at revision `flags >> 8`, which is
   appended to the answer. A transaction ignores the flag, since all replicas must give it the same
   answer.
 * RANGE with the flag WITH_LEVEL appends the format level of the group, from level 3 on.
-* LEASE_GET with `WITH_TIME` in the id appends `at`. To a replica of 0.3 there is no such lease.
+* LEASE_GET with `WITH_TIME` in the id appends `at`.
 * LEASES with a limit of 0 may add the list of `engine.shards.group.old_locks` to its answer.
 * LEASES lists leases in the order of granting. With `AFTER_ID + id` as its limit, it lists up to
   10 000 leases with greater ids in the order of their ids, and `id` is appended to the answer.
@@ -83,7 +81,7 @@ Answers of failed requests::
     11 WRONG_KIND     revision kind           the key holds a container, or for MEMBERS a string
 
 If a write is refused with TOO_LARGE or TOO_MANY, the leader appends the size (nil if it is unknown)
-and the limit; a leader of 0.2 or earlier does not.
+and the limit.
 
 Body of a log entry, little-endian; b"" is the empty entry of a new leader::
 

@@ -23,7 +23,7 @@ Grammar of the entry that raises the level, little-endian::
 
 Worked example: 03 6c 65 76 65 6c 02 00 raises it to 2.
 
-A replicated class has level 2 from the start. The snapshot of a shard gets the level of its group
+The snapshot of a shard gets the level of its group
 only when the shard needs it: after a Redis command has changed it, after a put with a ttl, or when
 it has expired keys that are hidden but not yet deleted.
 """
@@ -44,8 +44,7 @@ CURRENT_LEVEL = 5
 """Highest format level (version of the store's operations, log entries and snapshots) that this
 release knows."""
 FORMAT_LEVEL = "format_level"
-"""Name under which a replica reports its format level in `Status.figures`; releases before 0.3 do
-not report it."""
+"""Name under which a replica reports its format level in `Status.figures`."""
 
 _ENTRY = struct.Struct("<6sH")
 _PREFIX = b"\x03level"

@@ -103,7 +103,7 @@ WATCHES_MAX = 100_000
 """Maximum number of watches of one client on a replica, or in a shard."""
 WANTS_PROGRESS = 1 << 61
 """Flag in the `number` of a `GetWatchStatus` with which the client requests `WatchProgress`
-reports; releases before 0.3 ignore it."""
+reports."""
 
 
 @register_message(173)
@@ -292,7 +292,7 @@ class Hash(Record):
 # The fields of a `Status` are fixed for all releases, but its figures can have any name.
 VERSION_PREFIX = "version="
 """Prefix with which a replica reports its release in `Status.figures`. The values there are
-integers, so the release is part of the name: ("version=0.4.0", 1)."""
+integers, so the release is part of the name: ("version=1.2.3", 1)."""
 STARTED_MS = "started_ms"
 """Name of the status value with the Unix time, in milliseconds, at which the replica loaded its
 code. Only a replica that can restart itself reports it."""

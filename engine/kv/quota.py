@@ -32,8 +32,7 @@ class QuotaFigures(Record):
     quota_full: int
     """1 while writes are refused."""
     quota_by_disk: int = 0
-    """1 if the quota is lowered because a replica of the group has too little disk space; releases
-    before 0.5 do not report it."""
+    """1 if the quota is lowered because a replica of the group has too little disk space."""
 
     @property
     def percent(self) -> int:
@@ -74,8 +73,8 @@ class QuotaFigures(Record):
 
 
 def quota_of(figures: Mapping[str, int]) -> QuotaFigures | None:
-    """Extract the quota values from a replica's `Status.figures`. Return None for a release before
-    0.3, which reports none."""
+    """Extract the quota values from a replica's `Status.figures`. Return None if it reports none,
+    like a replica of `engine raft`."""
     if "quota_bytes" not in figures:
         return None
     return QuotaFigures(*[figures.get(name, 0) for name in QuotaFigures._fields])

@@ -57,9 +57,6 @@ class SocketDirectory:
             return None
         if descriptor is None:
             return None
-        if _has_any_listener(path):  # earlier versions of engine do not lock the folder
-            os.close(descriptor)
-            return None
         return cls(path, descriptor)
 
     def ensure_exists(self) -> None:
@@ -181,8 +178,3 @@ def _is_same_directory(descriptor: int, path: str) -> bool:
         return os.path.samestat(os.fstat(descriptor), os.lstat(path))
     except OSError:
         return False
-
-
-def _has_any_listener(path: str) -> bool:
-    files = [os.path.join(path, name) for name in os.listdir(path)]
-    return any(stat.S_ISSOCK(os.lstat(file).st_mode) and has_listener(file) for file in files)

@@ -216,7 +216,6 @@ class Membership:
         """All voters, without duplicates. In a joint configuration these are both the old and the
         new ones."""
         self.is_voter = self.node_id in self.all_voters
-        self.has_learners = len(current.members) > len(self.all_voters)
         is_joining = any(member.role == JOINING for member in current.members)
         self.in_transition = current.joint or is_joining or not self.is_voter
         """True if this member, as the leader, has further steps of a membership change to take."""

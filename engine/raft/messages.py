@@ -78,8 +78,7 @@ class AppendReply(Record):
 
     If `accepted`, the sender has the leader's log up to `match` on its disk. This may be less than
     was sent, since replies to heartbeats do not wait for the disk. In the reply to a heartbeat, a
-    `hint` of `IDLE` allows the leader to send the next heartbeat late; releases before 0.3 ignore
-    it.
+    `hint` of `IDLE` allows the leader to send the next heartbeat late.
 
     If not `accepted`, the sender lacks the entry that precedes the new ones. `hint` is then the
     last index at which its log may match the leader's, and `hint_term` the term of that entry.

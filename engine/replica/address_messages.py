@@ -1,8 +1,4 @@
-"""Messages with which replicas find each other's addresses, and clients find the replicas.
-
-A replica of a release that does not know `FindMember`, `GetMembers` or `ClientEndpoint` counts the
-message as malformed and does not reply. The other messages are only sent as replies.
-"""
+"""Messages with which replicas find each other's addresses, and clients find the replicas."""
 
 # No `annotations` import: the codec reads the annotations as types.
 from engine.record import Record

@@ -18,7 +18,8 @@ from engine.replica.config import GROUP, ReplicaConfig
 from engine.storage.entries import HardState, LogEnd, RecoveredLog, SnapshotMarker
 from engine.storage.filesystem import LocalDirectory
 from engine.storage.member_dir import MemberDirectory
-from engine.storage.segments import WalConfig
+from engine.storage.recovery import Recovery
+from engine.storage.segments import WalConfig, find_segments
 from engine.storage.snapshots import SnapshotStore
 from engine.storage.wal import DiskFull, WriteAheadLog
 
@@ -98,6 +99,15 @@ def latest_configuration(recovered: RecoveredLog) -> Configuration:
     """Return the last configuration in a log, committed or not."""
     body = recovered.configs[-1][1] if recovered.configs else recovered.base.config
     return decode_configuration(body)
+
+
+def read_members(folder: str) -> dict[int, str]:
+    """Return the peer addresses of the members in the log of a data directory, by ID, without
+    changing or locking it. Raises DamagedData, RefusedError or OSError."""
+    segments = find_segments(LocalDirectory(os.path.join(folder, "log")))
+    if (group := Recovery(segments).groups.get(GROUP)) is None:
+        return {}
+    return {one.id: one.address for one in latest_configuration(group.to_recovered_log()).members}
 
 
 def check_members(member_dir: MemberDirectory, recovered: RecoveredLog) -> None:

@@ -17,7 +17,6 @@ from engine.closeable import Closeable
 from engine.errors import EngineError, RefusedError
 from engine.raft.log import LogView
 from engine.raft.membership import Configuration, Membership, decode_configuration
-from engine.raft.messages import AppendEntries, AppendReply
 from engine.replica.address_messages import FindMember, MemberFound
 from engine.replica.apply_loop import APPLY_ENTRIES, snapshot_chunks
 from engine.replica.bootstrap import (
@@ -186,7 +185,7 @@ def _check_majority_is_lost(
             f"{member} without --force-new-cluster."
         )
     for other, reply in running.items():
-        if reply and not reply.is_damaged and LogEnd(reply.last_term, reply.last_index) > end:
+        if not reply.is_damaged and LogEnd(reply.last_term, reply.last_index) > end:
             raise RefusedError(
                 f"Member {other} is running and has more of the log than member {member}: stop it, "
                 "and use --force-new-cluster there."
@@ -195,21 +194,15 @@ def _check_majority_is_lost(
 
 def _find_running(
     member: int, members: Configuration, config: ReplicaConfig
-) -> dict[int, MemberFound | None]:
-    """Probe the other members, and return the `MemberFound` reply of each one that is running. The
-    value is None for a member of an older release, which answers only a heartbeat."""
+) -> dict[int, MemberFound]:
+    """Probe the other members, and return the `MemberFound` reply of each one that is running."""
     others = [one for one in members.members if one.id != member]
     probes = [
-        Send(peer(address), message)
+        Send(peer(address), FindMember(member, one.id))
         for one in others
         for address in sorted({one.address, config.initial_members.get(one.id, one.address)})
-        # Every version rejects a heartbeat of term 0 with a reply.
-        for message in (
-            FindMember(member, one.id),
-            AppendEntries(0, member, one.id, 0, 0, 0, 0, ()),
-        )
     ]
-    running: dict[int, MemberFound | None] = {}
+    running: dict[int, MemberFound] = {}
     environment = SocketEnvironment(
         role="replica", incarnation=new_incarnation(), token=config.token, via=config.via
     )
@@ -224,8 +217,6 @@ def _find_running(
                 reply = event.message if type(event) is Received else None
                 if type(reply) is MemberFound:
                     running[reply.sender] = reply
-                elif type(reply) is AppendReply:
-                    running.setdefault(reply.sender, None)
         for error in environment.connection_errors.values():
             log_warning(f"member not checked: {error}")
     return running

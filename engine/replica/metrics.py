@@ -34,8 +34,7 @@ RESOURCE_GAUGES = {
     "next_snapshot_bytes": "Estimate of the disk space that the next snapshot still needs.",
     "snapshot_failures": "Consecutive failures of the snapshot that is due.",
 }
-"""Help text of each gauge about file descriptors, disk space and snapshots. Replicas report these
-values from release 0.5 on."""
+"""Help text of each gauge about file descriptors, disk space and snapshots."""
 CONNECTION_GAUGES = {
     "connections_used": "Connections at the fullest port that has keys or Redis clients.",
     "connections_limit": "Limit of the connections at that port.",

@@ -204,8 +204,8 @@ class ReplicaServer(RaftServer):
         if sends:
             self.environment.send(sends)
 
-    def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
-        return self.request_handler.filter_learner_sends(sends)
+    def filter_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
+        return self.request_handler.filter_sends(sends)
 
     def reserve_level(self, level: int) -> None:
         """Mark the data directory with format level `level`, so that releases which do not know

@@ -112,8 +112,8 @@ class RequestHandler:
         self.outcomes = {"submitted": 0, "rejected": 0, "unknown": 0}
         self.batching = AdaptiveBatching()
         self.holds_writes = False
-        """True while new writes are held back, because they would use up the disk space that the
-        snapshot in progress needs."""
+        """True while new writes are held back, for example because they would use up the disk space
+        that the snapshot in progress needs."""
         self.last_write_batch = 0
         """Number of requests in the last log entry that this handler has proposed."""
         self.last_batch = 0
@@ -168,9 +168,9 @@ class RequestHandler:
         configuration."""
         return -1, None
 
-    def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
-        """Return those of the Raft node's outgoing messages that may be sent. This hook is called
-        only while the group has learners, so that a subclass can withhold messages from them."""
+    def filter_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
+        """Return those of the Raft node's outgoing messages that may be sent. A subclass can
+        withhold some."""
         return sends
 
     def build_proposals(self, batch: list[tuple[Link, bytes]]) -> Iterator[Propose]:

@@ -215,10 +215,8 @@ class RaftServer(Server):
         self.log.write_watermark()  # must precede messages that depend on the last sync
         if not sends:
             return sends
-        if self.raft.membership.has_learners:
-            sends = self.filter_learner_sends(sends)
         attached = []
-        for send in sends:
+        for send in self.filter_sends(sends):
             link, message = send.link, send.message
             if type(message) is WithEntries:
                 request, last = message
@@ -231,9 +229,8 @@ class RaftServer(Server):
             attached.append(send)
         return attached
 
-    def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
-        """Return those of the outgoing messages that may be sent. This hook is called only while
-        the group has learners, so that a subclass can withhold messages from them."""
+    def filter_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
+        """Return those of the outgoing messages that may be sent. A subclass can withhold some."""
         return sends
 
     def log_entries(self, first: int, last: int) -> tuple[Entry, ...]:

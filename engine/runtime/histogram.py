@@ -1,8 +1,8 @@
 """Histogram of durations with fixed buckets, so that histograms of several processes can be added.
 
 A replica sends its histograms in its status, as named integers ("figures") such as
-`write_duration_to_250us`. Earlier releases ignore these names. Because the names contain the bounds
-of the buckets, the bounds must never change.
+`write_duration_to_250us`. Because the names contain the bounds of the buckets, the bounds must
+never change.
 """
 
 from __future__ import annotations

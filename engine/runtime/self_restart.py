@@ -66,9 +66,7 @@ class StartCheck:
     """Trial run of a command in a child process, to check before a restart that the installed code
     starts. Poll `problem` for the result; no method waits for the command to finish."""
 
-    def __init__(
-        self, command: Sequence[str], cwd: str | None = None, env: Mapping[str, str] | None = None
-    ) -> None:
+    def __init__(self, command: Sequence[str]) -> None:
         import subprocess
 
         self._output = b""
@@ -76,8 +74,6 @@ class StartCheck:
         try:
             self._process = subprocess.Popen(
                 command,
-                cwd=cwd,
-                env=env,
                 bufsize=0,
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,

@@ -109,7 +109,7 @@ class ControllerStore:
     @property
     def admits_groups(self) -> bool:
         """Return whether the controller checks a group's identity before it sends a configuration.
-        It does not while some of its own replicas may still run a release without group identities.
+        It does not while it is at the first format level, which has no group identities.
         """
         return self._machine.format_level > FIRST_LEVEL or self.registry() is not None
 

@@ -140,14 +140,14 @@ class ShardController(Closeable):
 
     def registry(self) -> Registry | None:
         """Return the registry, which records the identities of the store and of its groups. For a
-        store of an earlier release, return None until its controller and one group have been
-        upgraded."""
+        store that release 0.2 has created, return None until its controller and one group have
+        been started."""
         return self._registry()[0]
 
     def next_group_number(self, at_least: int = 1) -> int:
-        """Reserve a group number that has never been used, and return it. In a store of an earlier
-        release that has no `registry` yet, the number is returned but not reserved; it is taken
-        only when the group joins."""
+        """Reserve a group number that has never been used, and return it. In a store that has no
+        `registry` yet, the number is returned but not reserved; it is taken only when the group
+        joins."""
         at_least = as_integer(at_least, "at_least", None)
         self._newest()  # raises NotFoundError for another store
         while True:

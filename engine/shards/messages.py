@@ -34,7 +34,7 @@ EMPTY, CONVERTING, MEMBER = range(3)
 """
 WITHOUT_ADMISSION = 1
 """Special request number for `GetConfiguration`. A controller answers such a request only while it
-does not check the identities of groups, as with an earlier release."""
+does not check the identities of groups, because it has the data of release 0.2."""
 
 
 @register_message(220)
@@ -90,11 +90,10 @@ TAKES_EFFECTS, TAKES_QUEUES, TAKES_EXPIRY = 1 << 61, 1 << 59, 1 << 58
 LEVEL_FLAGS = {EFFECTS_LEVEL: TAKES_EFFECTS, QUEUES_LEVEL: TAKES_QUEUES, EXPIRY_LEVEL: TAKES_EXPIRY}
 """Flag for each format level, which a group sets in `FetchShard.number` once it has reached that
 level. A shard is sent only to a group that sets the flags for the shard's level, since any other
-could not load it. Earlier releases ignore the flags."""
+could not load it."""
 TAKES_LARGE_PARTS = 1 << 60
 """Flag in `FetchShard.number` that asks for the shard in large parts. A group sets it while it has
-room for them, a fast connection, and no client requests, which large parts would delay. Releases
-before 0.4 ignore it."""
+room for them, a fast connection, and no client requests, which large parts would delay."""
 
 
 def level_flags(level: int) -> int:

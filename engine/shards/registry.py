@@ -21,8 +21,8 @@ RESERVED = ""
 """Registry entry for a group number that has been handed out, but that no group has claimed with
 its identity yet."""
 UNKNOWN = "unknown"
-"""Registry entry for a group number that was used by a group without an identity, as in earlier
-releases. Only a group that already has a configuration or shards may claim this number."""
+"""Registry entry for a group number that was used by a group without an identity, as in the data of
+release 0.2. Only a group that already has a configuration or shards may claim this number."""
 _KIND = 226
 
 

@@ -7,7 +7,7 @@
       former-ID/    data directory of the member as it was before that
 
 Grammar of `member`: one JSON object, `{"version": VERSION, "member": NUMBER}`, and a newline. The
-version is 1 at first, and rises before the log gets entries that earlier releases do not know.
+version is 1 at first, and rises before the log gets entries of a higher format level.
 Worked example: `{"version": 1, "member": 2871983405}`.
 
 The ID is random and drawn when the directory is created. A member that lost its directory gets a
@@ -57,7 +57,7 @@ class MemberDirectory:
         """Open and lock the directory. Raises NotFoundError if it was never created, RefusedError
         if another process uses it, and UsageError if it cannot be read."""
         self.path = os.path.abspath(path)
-        self.member, self.version = _read_member(path)
+        self.member, self.version = read_member_file(path)
         self._lock = DirectoryLock(self.path)
         self._member_file = os.path.join(relative_to_cwd(path), "member")
         self.log = LocalDirectory(os.path.join(relative_to_cwd(path), "log"))
@@ -70,8 +70,8 @@ class MemberDirectory:
             raise
 
     def raise_version(self, version: int) -> None:
-        """Write a higher format version into the file `member`, so that earlier releases refuse the
-        directory. Raises OSError."""
+        """Write a higher format version into the file `member`, so that releases without that
+        version refuse the directory. Raises OSError."""
         _write_ids(self._member_file, version, member=self.member)
         self.version = version
 
@@ -192,10 +192,10 @@ def _read_forced(name: str) -> tuple[int, int]:
 def read_member_id(path: str) -> int:
     """Return the ID of the member that a data directory belongs to. Raises NotFoundError if `path`
     is not a data directory."""
-    return _read_member(path)[0]
+    return read_member_file(path)[0]
 
 
-def _read_member(path: str) -> tuple[int, int]:
+def read_member_file(path: str) -> tuple[int, int]:
     """Return the ID and the version in the file `member` of a directory."""
     name = os.path.join(path, "member")
     try:

@@ -32,15 +32,13 @@ class LatencyHistory:
         self._name = name
         self._points: deque[tuple[float, dict[str, float | None]]] = deque()
         self._recent: deque[DurationHistogram] = deque(maxlen=RECENT_SAMPLES)
-        self._is_missing = False
 
     def add_interval(self, time: float, changes: Iterable[StatusChange]) -> None:
         """Add a point for the polling interval that ends at `time`, computed from how much each
         replica's histogram has grown during it."""
-        increase, self._is_missing = DurationHistogram(), False
+        increase = DurationHistogram()
         for earlier, status in changes:
             if (after := DurationHistogram.from_figures(self._name, dict(status.figures))) is None:
-                self._is_missing = True
                 continue
             if earlier is not None:
                 before = DurationHistogram.from_figures(self._name, dict(earlier.figures))
@@ -56,7 +54,7 @@ class LatencyHistory:
     def as_json(self, time: float) -> dict[str, Any]:
         """Return the history as a dict for JSON. Percentiles are in seconds, or None for an
         interval in which nothing was measured. `before` has the age of each point in seconds at
-        `time`. `incomplete` is set if some replica reports no histograms."""
+        `time`."""
         recent = DurationHistogram()
         for histogram in self._recent:
             recent.add(histogram)
@@ -64,7 +62,6 @@ class LatencyHistory:
             "before": [round(time - at, 1) for at, _ in self._points],
             **{name: [point[name] for _, point in self._points] for name in PERCENTILES},
             "recent": _percentiles(recent),
-            "incomplete": self._is_missing,
         }
 
 

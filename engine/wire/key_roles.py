@@ -7,8 +7,8 @@ from engine.sansio import Link
 
 READER, CLIENT = "reader", "client"
 READ_ONLY_KEY = "this key has the role reader, so it may only read"
-"""Message with which a server refuses a read-only key any request but a read. Clients of all
-releases compare this text, so it must not change."""
+"""Message with which a server refuses a read-only key any request but a read. Clients compare
+this text, so it must not change."""
 
 
 class ReaderLink(Link):

@@ -23,8 +23,8 @@ KEEPALIVE_SECONDS, HOST_TIMEOUT_MS = 2, 15_000
 closed.
 
 ZeroMQ's own heartbeats must stay off: libzmq 4.3.5 aborts the process if it sends or answers one on
-a connection that was closed while its receive queue was full. Releases up to 0.3 send heartbeats,
-and answering cannot be turned off, so receive queues must not fill either: see `RECEIVE_MESSAGES`.
+a connection that was closed while its receive queue was full. Answering a peer's heartbeats cannot
+be turned off, so receive queues must not fill either: see `RECEIVE_MESSAGES`.
 """
 
 MONITOR_EVENTS_MAX = 1 << 16

@@ -19,16 +19,14 @@ from cli.test_kv_transfer import (  # noqa: F401
     write_records,
 )
 from in_process import InProcess
-from kv.effects import AS_PYTHON, GROUPS, SAMPLES, effects, import_records, sample, write_string
+from kv.effects import AS_PYTHON, SAMPLES, effects, import_records, sample, write_string
 from store_checks import stopped_and_checked
 from support import WATCHDOG, engine
 
 from engine.errors import ConnectionFailed, JobFailed
-from engine.kv import commands
 from engine.kv.client import Store, effect_import, key_records, operations
 from engine.kv.client.json_bytes import bytes_to_json
 from engine.kv.client.key_export import KeyExport
-from engine.kv.client.key_import import KeyImport
 from engine.kv.client.response_errors import unwrap
 from engine.kv.state.limits import Limits
 from engine.mapreduce.inputs.store_source import save_keys
@@ -148,17 +146,6 @@ def test_imported_expiries_are_not_limited_by_the_leases(kv: InProcess, store: S
     assert all(row.lease for row in store.range())
 
 
-def test_replica_without_the_new_flags_keeps_the_remaining_time(
-    kv: InProcess, store: Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(commands, "WITH_LEVEL", 0)
-    monkeypatch.setattr(commands, "WITH_TIME", 1 << 61)  # no lease has such an id
-    write_records({"key": "k", "value": "v", "expires_at_ms": AT})
-    assert kv("import", "in").code == 0
-    (line,) = lines_of(kv("export").out)
-    assert (list(line), line["ttl"] > 80_000) == (["key", "value", "lease", "ttl"], True)
-
-
 def test_string_replaces_a_container_and_the_reverse(kv: InProcess, store: Store) -> None:
     command = effects(write_string(b"k", b"v", 5_000_000, AT))
     store.run(operations.put("k", "")._replace(command=command, decode=unwrap))
@@ -206,20 +193,11 @@ def test_incomplete_container_never_replaces_its_key(
     assert left == [True] * (fault == "connection")
 
 
-def test_import_checks_level_and_members_first(
-    kv: InProcess, store: Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_import_checks_members_first(kv: InProcess, store: Store) -> None:
     string = {"key": "a", "value": ""}
     write_records(string, sample("k", "set", members=["x" * (Limits().value_bytes + 1)]))
     assert "line 2: the largest member has 1,048,577 bytes" in kv("import", "in").err
-    write_records(string, sample("k", "set"))
-    monkeypatch.setattr(commands, "WITH_LEVEL", 0)  # as if the replicas ignored the flag
-    ran = kv("import", "in")
-    assert (ran.code, store.count()) == (6, 0)
-    assert "format level 3" in ran.err
-    monkeypatch.setattr(KeyImport, "_level", lambda *_: 3)
-    write_records(string, sample("k", "stream", **GROUPS))
-    assert "line 2: consumer groups need format level 4" in kv("import", "in").err
+    assert store.count() == 0
 
 
 # --- backups --------------------------------------------------------------------------------------

@@ -113,19 +113,6 @@ def test_store_with_keys_is_not_sharded_by_mistake(grown_store: GrownStore) -> N
     assert "cannot be undone. Repeat the command with --yes to go on." in err
 
 
-def test_replicas_of_an_older_release_are_not_sharded(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """They report their status, but ignore the request for their shards."""
-    assert engine("kv", "up", "--dir", str(tmp_path), "--replicas", "1", "--detach").code == 0
-    monkeypatch.setattr("engine.shards.group_client.GroupClient.shards", lambda _: None)
-    with stopped_and_checked(tmp_path) as folder:
-        ran = Commands(folder, capsys).run("up", "--groups", "2", "--detach", "--yes")
-    assert ran.code == 6
-    assert "runs a release without shards" in ran.err
-    assert not (tmp_path / "shards").exists()
-
-
 def test_client_writes_while_the_store_grows(grown_store: GrownStore, commands: Commands) -> None:
     assert min(grown_store.written.values()) > 1
     check_content(grown_store)

@@ -11,6 +11,7 @@ from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedE
 from engine.kv.cluster_config import SHUTDOWN_SECONDS, ReplicaInfo, load_cluster, lock_directory
 from engine.kv.messages import VERSION_PREFIX
 from engine.kv.socket_directory import has_listener
+from engine.kv.upgrade_rule import PREVIOUS_RELEASE, mixture_error
 from engine.replica.client import AdminClient
 from engine.terminal import quote_path
 from engine.waiting import wait_until
@@ -41,6 +42,14 @@ def version_of(status: Status) -> str | None:
     """Return the version of a replica, or None if its release does not report it."""
     names = [name for name, _ in status.figures if name.startswith(VERSION_PREFIX)]
     return names[0].removeprefix(VERSION_PREFIX) if names else None
+
+
+def check_releases(statuses: Mapping[int, Status], part: str | None = None) -> None:
+    """Raise RefusedError if one of these replicas runs an unsupported release. `part` names their
+    group in a sharded store."""
+    for number, status in statuses.items():
+        if tuple(map(int, (version_of(status) or "0").split(".")[:2])) < PREVIOUS_RELEASE:
+            raise mixture_error(f"Replica {number} of {part}" if part else f"Replica {number}")
 
 
 def is_listening(replica: ReplicaInfo) -> bool:

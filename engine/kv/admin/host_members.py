@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from engine.errors import RefusedError
 from engine.kv.admin import members
+from engine.kv.admin.cluster_control import check_releases
 from engine.kv.admin.endpoints import ClusterEndpoints
 from engine.kv.cluster_file import (
     ClusterFile,
@@ -41,6 +42,7 @@ def change_replicas(
         raise RefusedError(f"Replica {remove_id} is the only one: add another one first.")
     changed, added = cluster._replace(replicas=tuple(kept)), {}
     if add_at is not None:
+        check_releases(endpoints.statuses())
         address = free_address(add_at, kept) if cluster.is_sharded else add_at
         new, pair = folders.new_replica(cluster.next_id, address)
         new = new._replace(founder=False, group=endpoints.part)

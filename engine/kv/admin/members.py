@@ -9,6 +9,7 @@ from typing import TypeVar
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
 from engine.kv.admin.cluster_control import (
+    check_releases,
     current_leader,
     get_statuses,
     is_listening,
@@ -45,6 +46,7 @@ def add(folder: str, timeout: float | None = CHANGE_SECONDS, *, inherits: int = 
     replica = new_replica(folder, replicas)._replace(inherits=inherits)
     # Fail before anything is written if there is no leader to add the replica.
     resolve_cluster(folder).wait_for_leader()
+    check_releases(get_statuses(replicas))
     write_cluster(folder, [*replicas, replica])
     reload_cluster(folder)
     voter = {replica.member: (replica.peers, True)}

@@ -73,7 +73,7 @@ FIGURE_GAUGES = {
     "leases_used": "Leases that count towards their limit, in the fullest shard.",
     "leases_limit": "Limit of the leases in that shard.",
     "watchers": "Watches of the replica's clients.",
-    "format_level": "Format level of the group; releases before 0.3 do not report it.",
+    "format_level": "Format level of the group.",
 }
 SHARD_GAUGES = {
     "shards": "Shards that the group serves.",

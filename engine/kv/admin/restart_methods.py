@@ -8,20 +8,15 @@ before which the caller puts the replica's name.
 from __future__ import annotations
 
 import os
-import signal
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
-from functools import partial
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError
-from engine.kv.admin.cluster_control import supervisor_pid
 from engine.kv.admin.endpoints import AnyReplica, ClusterEndpoints
 from engine.kv.messages import STARTED_MS
 from engine.replica.client import AdminClient
 from engine.replica.client_messages import PrepareRestart, Restart, Status
-from engine.runtime.self_restart import DOES_NOT_START, StartCheck
-from engine.waiting import Deadline
 from engine.wire.addresses import tcp_host
 
 Method = AbstractContextManager[Callable[[], None]]
@@ -35,8 +30,7 @@ def choose_method(
     timeout: float | None,
 ) -> Method:
     """Choose how to restart a replica: with `command` if one is given, otherwise by asking the
-    replica to restart itself, or else through its supervisor. Raises RefusedError if none of these
-    is possible.
+    replica to restart itself. Raises RefusedError if it cannot.
 
     Return a context manager. Entering it prepares the restart, and gives the function that performs
     it.
@@ -45,13 +39,10 @@ def choose_method(
         return _by_command(command, _variables(replica, status), timeout)
     if STARTED_MS in dict(status.figures):
         return _by_request(endpoints, replica, timeout)
-    if not endpoints.folder:
-        advice = "add `-- COMMAND` with a command that restarts it"
-    elif _supervisor_restarts(endpoints.folder, status.pid):
-        return _by_supervisor(status.pid, timeout)
-    else:
-        advice = "its supervisor would not start it again, so use `engine kv down` and `up`"
-    raise RefusedError(f"runs a release that cannot restart itself: {advice}")
+    raise RefusedError(
+        "cannot restart itself, since `engine kv serve` has not started it: add `-- COMMAND` with "
+        "a command that restarts it"
+    )
 
 
 # --- by the replica itself ------------------------------------------------------------------------
@@ -87,43 +78,6 @@ def _by_request(
     with RestartClient(replica.admin, timeout=timeout, **endpoints.connection_options) as client:
         client.prepare()
         yield client.restart
-
-
-# --- by the supervisor of `engine kv up` ----------------------------------------------------------
-
-
-def _supervisor_restarts(folder: str, pid: int) -> bool:
-    """Return whether process `pid` is a child of the supervisor of `folder`, and would be restarted
-    by it after an exit."""
-    import psutil
-
-    try:
-        parent = psutil.Process(psutil.Process(pid).ppid())
-        return parent.pid == supervisor_pid(folder) and "--no-restart" not in parent.cmdline()
-    except psutil.Error:
-        return False
-
-
-@contextmanager
-def _by_supervisor(pid: int, timeout: float | None) -> Iterator[Callable[[], None]]:
-    import psutil
-
-    try:
-        process = psutil.Process(pid)
-        check = StartCheck([*process.cmdline(), "--check"], process.cwd(), process.environ())
-        deadline = Deadline(timeout)
-        try:
-            while (problem := check.problem()) is None:
-                if not deadline.wait():
-                    break
-        finally:
-            check.cancel()
-        if problem != "":
-            reason = DOES_NOT_START.format(problem or "no result in time")
-            raise RefusedError(f"keeps running, because {reason}")
-        yield partial(process.send_signal, signal.SIGTERM)
-    except psutil.Error as error:
-        raise RefusedError(f"has a process that cannot be reached ({error})") from None
 
 
 # --- by the operator's command --------------------------------------------------------------------

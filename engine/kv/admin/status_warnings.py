@@ -1,7 +1,7 @@
 """Warnings about what is about to go wrong, found in the status of replicas.
 
 The `status` commands, the metrics and the dashboard all show these. A check is skipped for a
-replica whose release does not report the values that it needs.
+replica that does not report the values that it needs.
 """
 
 from __future__ import annotations

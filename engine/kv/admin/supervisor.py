@@ -11,7 +11,7 @@ import select
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from time import monotonic
 from typing import IO, TYPE_CHECKING
 
@@ -28,13 +28,11 @@ from engine.kv.cluster_config import (
     lost_data,
     open_or_create,
 )
-from engine.kv.format_level import FIRST_LEVEL
 from engine.permissions import open_private
 from engine.runtime.stderr_log import log_error, log_info, log_warning
 from engine.runtime.system import pidfd_open
 from engine.runtime.systemd import without_systemd
 from engine.storage.files import is_disk_full
-from engine.storage.member_dir import MemberDirectory
 
 if TYPE_CHECKING:
     import subprocess
@@ -328,20 +326,12 @@ class ReplicaSupervisor(ChildSupervisor):
 
 
 def _guard_data(replica: ReplicaInfo) -> None:
-    """Check that a sharded store's replica still has its data, and mark its directory so that
-    release 0.1 cannot open it.
-
-    Raises RefusedError if the data is lost, since the replica would start as an empty store, or as
-    a member of another group. The mark is needed because release 0.1 would serve the data as an
-    unsharded store until the group's format level rises, which needs all replicas.
-    """
+    """Raise RefusedError if a sharded store's replica has lost its data, since it would start as an
+    empty store, or as a member of another group."""
     if loss := lost_data(replica):
         raise RefusedError(
             f"{loss}: put it back, or use `engine kv member replace {replica.id:d}`."
         )
-    with suppress(EngineError, OSError), closing(MemberDirectory(replica.folder)) as data:
-        if data.version == FIRST_LEVEL:  # the replica itself reports problems with its folder
-            data.raise_version(FIRST_LEVEL + 1)
 
 
 def replica_environment() -> dict[str, str]:

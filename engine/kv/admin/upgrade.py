@@ -42,8 +42,7 @@ voters."""
 
 
 class Restarted(Record):
-    """Report about a replica that was restarted and has caught up. `previous_version` or `version`
-    is None if that release does not report its version."""
+    """Report about a replica that was restarted and has caught up."""
 
     id: int
     pid: int

@@ -130,6 +130,7 @@ class StoreConnection:
         members = self.members
         while members.unused:
             self.environment.disconnect(members.unused.pop())
+        self.environment.connection_errors.update(members.refusals)
         sends, members.sends = members.sends, []
         self.environment.send(sends)
 

@@ -7,10 +7,10 @@ from contextlib import suppress
 
 from engine.errors import RefusedError
 from engine.kv import commands
-from engine.kv.client import members, operations
+from engine.kv.client import members
 from engine.kv.client.consumer_groups import reconcile
 from engine.kv.client.key_records import KeyRecord, format_records
-from engine.kv.client.operations import CheckedRequest, KeyValue, LeaseInfo, Page, or_none
+from engine.kv.client.operations import CheckedRequest, KeyValue, Page
 from engine.kv.client.response_errors import unwrap
 from engine.kv.client.store import Store
 from engine.kv.messages import READ
@@ -29,9 +29,9 @@ class KeyExport:
     """Export of the keys with a prefix, as they were at `revision`.
 
     Pages after the first are read at that revision, with the help of the event history. If the
-    history no longer reaches back that far, or a replica of an older release responds, the export
-    continues with the current keys. The history does not record the members of containers, so each
-    container is exported as it is at the moment when it is read.
+    history no longer reaches back that far, the export continues with the current keys. The history
+    does not record the members of containers, so each container is exported as it is at the moment
+    when it is read.
     """
 
     def __init__(self, store: Store, prefix: bytes) -> None:
@@ -130,18 +130,4 @@ def _look_up_expiries(store: Store, keys: dict[int, bytes]) -> dict[int, tuple[f
         CheckedRequest(READ, commands.lease_get(commands.WITH_TIME | lease), False, decode, key)
         for lease, key in keys.items()
     ]
-    found = {lease: one for lease, one in zip(keys, store.run_all(lookups), strict=True) if one}
-    # A replica of 0.3 or earlier finds no lease with the flag.
-    others = look_up_leases(store, {lease: keys[lease] for lease in keys.keys() - found.keys()})
-    return found | {lease: (info.remaining, 0) for lease, info in others.items()}
-
-
-def look_up_leases(store: Store, keys: dict[int, bytes]) -> dict[int, LeaseInfo]:
-    """Look up leases, and return the ones that have not ended, by id. `keys` maps each lease id to
-    one of its keys, which selects the shard."""
-    lookups = [
-        operations.in_shard_of(key, operations.lease_time_to_live(lease))
-        for lease, key in keys.items()
-    ]
-    results = zip(keys, store.run_all([or_none(lookup) for lookup in lookups]), strict=True)
-    return {lease: LeaseInfo(lease, *result) for lease, result in results if result is not None}
+    return {lease: one for lease, one in zip(keys, store.run_all(lookups), strict=True) if one}

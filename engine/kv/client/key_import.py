@@ -8,15 +8,11 @@ from engine.errors import RefusedError
 from engine.kernels.request_frames import slot_of
 from engine.kv.client import operations
 from engine.kv.client.effect_import import EffectImport, remaining_ms
-from engine.kv.client.key_export import look_up_leases
 from engine.kv.client.key_records import KeyRecord
 from engine.kv.client.members import Rows
-from engine.kv.client.operations import KeyValue, or_none
+from engine.kv.client.operations import KeyValue, LeaseInfo, or_none
 from engine.kv.client.store import Store
-from engine.kv.client.ttl_support import level_of
-from engine.kv.containers import BY_MEMBER, CONSUMER_ROWS
-from engine.kv.format_level import EFFECTS_LEVEL, QUEUES_LEVEL, refusal
-from engine.kv.sharding import shard_of
+from engine.kv.containers import BY_MEMBER
 from engine.kv.state.leases import ALL_SHARDS_LEASE
 from engine.kv.state.limits import Limits
 
@@ -33,8 +29,8 @@ NumberedRecords = Iterable[tuple[int, KeyRecord]]
 
 
 class Unsupported(RefusedError):
-    """The store cannot hold an imported key, because of its limits or its format level. The message
-    is a clause that the caller puts after the file's name and line."""
+    """The store cannot hold an imported key, because of its limits. The message is a clause that
+    the caller puts after the file's name and line."""
 
 
 class _NewLease:
@@ -59,7 +55,6 @@ class KeyImport:
     def __init__(self, store: Store, name: str) -> None:
         self._store, self._name = store, name
         self._limits = Limits(*store.run(operations.limits())[: len(Limits._fields)])
-        self._levels: dict[int, int] = {}
         self._shared: dict[int, _NewLease] = {}
         """Leases that several keys share, by the lease number in the file."""
         self._effects = EffectImport(store)
@@ -102,20 +97,7 @@ class KeyImport:
             size -= len(BY_MEMBER)  # the prefix of the row is not part of the member
         size = max(size, max(map(len, rows.values()), default=0))
         _check_limit("largest member", size, "bytes", self._limits.value_bytes)
-        level = self._level(record.key)
-        if level < EFFECTS_LEVEL:
-            raise Unsupported(refusal(f"a {record.kind} needs format level {EFFECTS_LEVEL}, which"))
-        if level < QUEUES_LEVEL and record.kind == "stream" and max(rows) >= CONSUMER_ROWS:
-            raise Unsupported(refusal(f"consumer groups need format level {QUEUES_LEVEL}, which"))
         return rows
-
-    def _level(self, key: bytes) -> int:
-        """Return the format level of the group that holds `key`. All levels below `EFFECTS_LEVEL`
-        are reported as 1."""
-        shard = shard_of(key, self._store.shard_count())
-        if shard not in self._levels:
-            self._levels[shard] = self._store.run(level_of(key))
-        return self._levels[shard]
 
     def _share_lease(self, record: KeyRecord, first_slot: int) -> None:
         lease = self._shared.setdefault(record.lease, _NewLease(record))
@@ -145,7 +127,7 @@ class KeyImport:
                 self.expired += 1
             elif record.rows is None and not ttl:
                 puts.append(operations.put(record.key, record.value))
-            elif not record.lease and self._level(record.key) >= EFFECTS_LEVEL:
+            elif not record.lease:
                 as_effects.append(record)
             else:
                 lease = self._shared.get(record.lease) or _NewLease(record._replace(ttl=ttl / 1000))
@@ -161,9 +143,8 @@ class KeyImport:
     def _gets_own_lease(self, record: KeyRecord, lease: _NewLease) -> bool:
         """Return whether to import `record` with an expiry of its own, as Redis keys have, instead
         of granting `lease`. That is preferred because the number of ordinary leases is limited. It
-        is possible if `lease` is not granted yet and has no other key, and the group's format level
-        supports it."""
-        return not lease.id and lease.key_count == 1 and self._level(record.key) >= EFFECTS_LEVEL
+        is possible if `lease` is not granted yet and has no other key."""
+        return not lease.id and lease.key_count == 1
 
     def _reuse_leases(self, first_records: dict[_NewLease, KeyRecord]) -> None:
         """Reuse an existing lease instead of granting a new one, if its key is already in the store
@@ -183,7 +164,7 @@ class KeyImport:
             if isinstance(row, KeyValue) and row.lease and row.value == record.value
             if lease.key is not None or not store.is_sharded or row.lease >= ALL_SHARDS_LEASE
         ]
-        active = look_up_leases(store, {number: record.key for _, record, number in candidates})
+        active = _look_up_leases(store, {number: record.key for _, record, number in candidates})
         renewals = {}
         for lease, record, number in candidates:
             if number in active and active[number].ttl == lease.ttl:
@@ -200,6 +181,17 @@ class KeyImport:
         ]
         for lease, (number, _) in zip(leases, self._store.run_all(grants), strict=True):
             lease.id = number
+
+
+def _look_up_leases(store: Store, keys: dict[int, bytes]) -> dict[int, LeaseInfo]:
+    """Look up leases, and return the ones that have not ended, by id. `keys` maps each lease id to
+    one of its keys, which selects the shard."""
+    lookups = [
+        operations.in_shard_of(key, operations.lease_time_to_live(lease))
+        for lease, key in keys.items()
+    ]
+    results = zip(keys, store.run_all([or_none(lookup) for lookup in lookups]), strict=True)
+    return {lease: LeaseInfo(lease, *result) for lease, result in results if result is not None}
 
 
 def _check_limit(what: str, size: int, unit: str, limit: int) -> None:

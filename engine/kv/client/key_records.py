@@ -8,9 +8,8 @@ other meaning. A key that expires at a Unix time also has `expires_at_ms`, and a
 ignores its `ttl` and `lease`. A line may also be the output of `engine kv get --json` or `range
 --json`.
 
-A container has the fields of `engine.kv.client.member_json` instead of a value; releases before 0.3
-refuse such a line. It never shares a lease. A large one takes consecutive lines, which differ only
-in `part` and their members::
+A container has the fields of `engine.kv.client.member_json` instead of a value. It never shares a
+lease. A large one takes consecutive lines, which differ only in `part` and their members::
 
     {"key": "tags", "kind": "set", "members": ["a", "b"], "expires_at_ms": 1900000000000}
     {"key": "jobs", "kind": "list", "members": ["a", …], "part": 1, "parts": 2}

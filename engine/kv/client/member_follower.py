@@ -9,6 +9,9 @@ identified itself as one of them. So a different store at a reused address gets 
 exception is a *successor*, such as a store restored from a backup: a store with new members, all at
 addresses of the old one, is accepted while no old member answers.
 
+A replica that answers requests but never sends its member list runs an unsupported release
+(`engine.kv.upgrade_rule`). Its answers are dropped, so the client sends it no write.
+
 A sharded store lists its endpoints and its identity in its configuration (`GroupDirectory`). There,
 the member lists only supply keys, and signal that the configuration has changed.
 """
@@ -16,13 +19,14 @@ the member lists only supply keys, and signal that the configuration has changed
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
+from engine.errors import EngineError
 from engine.kv.client.group_directory import KnownStore
 from engine.kv.client.known_members import KnownMembers
 from engine.kv.client.routing_core import RoutingCore
 from engine.kv.messages import GetTime, Time
 from engine.kv.sharding import StoreEndpoints
+from engine.kv.upgrade_rule import UNANSWERED_PROBES, mixture_error
 from engine.replica.address_messages import GetMembers, Members
 from engine.sansio import NEVER, SECOND, Event, LinkChanged, Nanos, Received, Send, peer
 
@@ -35,6 +39,8 @@ GRACE: Nanos = SECOND
 an answer at the addresses that it was created with, before it also uses the members' own endpoints.
 It also waits this long for a known member, before it accepts a restored store at the same
 addresses."""
+PROBE = 1
+"""Number of the `GetTime` requests that follow a request for the member list."""
 WATCHED_GROUPS = 2
 """Number of the groups of a sharded store to which an idle client stays connected."""
 
@@ -57,6 +63,10 @@ class MemberFollower:
         self._may_be_pinned = len(given) == 1 and not isinstance(given, StoreEndpoints)
         self._senders: dict[str, int] = {}
         """ID of the member at each connected address; 0 until it has answered."""
+        self._probes: dict[str, int] = {}
+        """Number of probes that each connected replica has answered without its member list."""
+        self.refusals: dict[str, EngineError] = {}
+        """Error for each connected address whose replica runs an unsupported release."""
         self._held: dict[str, Members | None] = {}
         """Connections that may not be used for requests yet, because their replica is not known to
         be a member, each with the last member list that it has sent."""
@@ -73,7 +83,7 @@ class MemberFollower:
     def step(self, now: Nanos, events: list[Event]) -> list[Event]:
         """Handle member lists and connection changes, and return the events to pass on to the core.
         Events of connections to unverified replicas are withheld."""
-        if now < self.due_at and not self._held:
+        if now < self.due_at and not self._held and not self._probes:
             for event in events:
                 if type(event) is not Received or type(event.message) is Members:
                     break
@@ -99,8 +109,9 @@ class MemberFollower:
 
     def _on_link_change(self, now: Nanos, event: LinkChanged, passed: list[Event]) -> None:
         server, self._held_since = event.link.principal, NEVER
+        self._forget_probes(server)
         if event.up:
-            self._senders[server] = 0
+            self._senders[server] = self._probes[server] = 0
             if self.known.endpoints and not self._is_sharded:
                 self._held[server] = None
             self._ask(server)
@@ -120,13 +131,27 @@ class MemberFollower:
             return
         if type(message) is Members:
             self._senders[server] = message.sender
+            self._forget_probes(server)
             if server in self._held:
                 self._held[server] = message
             self._on_members(now, server, message, passed)
+        elif server in self._probes:
+            if type(message) is Time and message.number == PROBE:
+                self._probes[server] += 1
+            if self._probes[server] < UNANSWERED_PROBES:
+                self._probe(server)
+            else:
+                self.refusals[server] = mixture_error(f"The replica at {server}")
         elif server not in self._held:
             passed.append(event)
-        elif type(message) is Time:
-            self._senders[server] = message.sender
+
+    def _probe(self, server: str) -> None:
+        self._ask(server)
+        self.sends.append(Send(peer(server), GetTime(PROBE)))
+
+    def _forget_probes(self, server: str) -> None:
+        self._probes.pop(server, None)
+        self.refusals.pop(server, None)
 
     def _on_members(self, now: Nanos, server: str, report: Members, passed: list[Event]) -> None:
         before = self.known
@@ -211,10 +236,8 @@ class MemberFollower:
 
     def _is_successor(self, server: str) -> bool:
         report, addresses = self._held[server], self.known.addresses()
-        if not self._senders[server] or server not in addresses:
+        if report is None or server not in addresses:
             return False
-        if report is None:
-            return True  # an earlier release, which lists no members
         endpoints = dict(report.endpoints)
         ours = {"", *addresses, *self.known.endpoints.values()}
         is_new = report.sender in endpoints and not self.known.shares_member(report)
@@ -233,6 +256,7 @@ class MemberFollower:
             if self._senders.pop(server, None) is not None and server not in self._held:
                 passed.append(LinkChanged(peer(server), False))
             self._held.pop(server, None)
+            self._forget_probes(server)
 
     def _subscribe(self, now: Nanos) -> None:
         """Connect to the members that are not connected yet, and repeat the subscriptions to the
@@ -247,8 +271,10 @@ class MemberFollower:
         else:
             servers = [server for server in watched if server not in self._senders]
         silent = [server for server in self._held if not self._senders[server]]
-        for server in dict.fromkeys(servers + silent):
+        for server in dict.fromkeys(servers):
             self._ask(server)
+        for server in silent:
+            self._probe(server)
         self.due_at = min(self._renew_at, self._learns_from if now < self._learns_from else NEVER)
         if silent:
             self.due_at = now + RETRY_INTERVAL
@@ -257,7 +283,4 @@ class MemberFollower:
         """Ask `server` for its member list and for all later changes of it. Sending this opens a
         connection if there is none."""
         self._core.contacted.add(server)
-        requests: list[Any] = [GetMembers()]
-        if server in self._held:
-            requests.append(GetTime(0))  # all releases answer this, with their member ID
-        self.sends += [Send(peer(server), request) for request in requests]
+        self.sends.append(Send(peer(server), GetMembers()))

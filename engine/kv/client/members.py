@@ -67,7 +67,7 @@ class Content(Record):
 def page_of(key: bytes, first: bytes, limit: int = 0, *, local: bool = False) -> PreparedRequest:
     """Build a request for up to `limit` members of the Redis container (hash, list, …) at `key`,
     from the stored row key `first` on. Its result is a `Content`, or None if the key is missing or
-    holds a string. A replica of a release without containers does not answer it."""
+    holds a string."""
 
     def decode(answer: Answer, attempts: int) -> Content | None:
         if answer[0] in (commands.NOT_FOUND, commands.WRONG_KIND):

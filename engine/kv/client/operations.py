@@ -17,7 +17,7 @@ from engine.errors import OutcomeUnknown, RefusedError, UsageError
 from engine.kernels.records import construct_natively
 from engine.kv import commands
 from engine.kv.client.kinds import WrongKind, key_text, kind_of, with_kind
-from engine.kv.client.response_errors import NO_LEASE_FOR_KEY, older_release_error, unwrap
+from engine.kv.client.response_errors import NO_LEASE_FOR_KEY, unwrap
 from engine.kv.client.response_errors import CompareFailed as CompareFailed
 from engine.kv.commands import Answer
 from engine.kv.commands import Text as Text
@@ -240,40 +240,11 @@ def put(key: Text, value: Text, lease: int = 0) -> PreparedRequest:
 
 def put_with_ttl(key: Text, value: Text, lease: int, ttl: float) -> PreparedRequest:
     """Write a key that expires after `ttl` seconds; `lease` must be 0. The result is the new
-    revision. It is None, and nothing was written, if the key's group is below format level 5."""
+    revision."""
     if lease is not None and commands.as_lease(lease):
         raise UsageError("A put with a ttl gets a lease of its own: give a ttl or a lease.")
     command = commands.PUT_TTL, as_bytes(key), as_bytes(value), _ttl_ms(ttl)
-    return CheckedRequest(WRITE, command, True, _decode_put_with_ttl, None)
-
-
-def _decode_put_with_ttl(answer: Answer, attempts: int) -> int | None:
-    if answer[0] == commands.OK:
-        return int(answer[1])
-    if answer[0] != commands.REFUSED or not answer[1].startswith(f"operation {commands.PUT_TTL}"):
-        return _decode_revision(answer, attempts)
-    if attempts > 1:
-        raise OutcomeUnknown("The key's shard has moved, and the write may have been carried out.")
-    return None
-
-
-def grant_for_put(key: Text, value: Text, lease: int, ttl: float) -> PreparedRequest:
-    """Grant a lease of `ttl` seconds for a key, in the key's shard. This is the first half of a put
-    with a ttl on a group below format level 5, so the put's arguments are validated first."""
-    put_with_ttl(key, value, lease, ttl)
-    return in_shard_of(as_bytes(key), lease_grant(ttl))
-
-
-def put_with_own_lease(key: Text, value: Text, lease: int) -> PreparedRequest:
-    """Write a key with the lease that `grant_for_put` has granted for it. If this raises
-    RefusedError, the caller must revoke that lease."""
-
-    def decode(answer: Answer, attempts: int) -> int:
-        if answer[0] == commands.NOT_FOUND:
-            raise RefusedError("Nothing was done: the ttl ended before the key was written.")
-        return _decode_revision(answer, attempts)
-
-    return put(key, value, lease)._replace(decode=decode)
+    return CheckedRequest(WRITE, command, True, _decode_revision, None)
 
 
 def append(key: Text, value: Text) -> PreparedRequest:
@@ -427,9 +398,7 @@ def page(
     """Read the first keys of a range (see `commands.key_range`); the result is a `Page`."""
 
     def decode(answer: Answer, attempts: int) -> Page:
-        current, more, total, rows, *read_at = unwrap(answer, attempts)
-        if revision is not None and not read_at:
-            raise older_release_error("read keys at an earlier revision")
+        current, more, total, rows, *_ = unwrap(answer, attempts)
         found = [
             KeyValue(*row) if row[4] <= VERSION_MASK else KeyValue(*with_kind(row, 1, 4))
             for row in rows
@@ -554,9 +523,7 @@ def leases_after(after: int) -> PreparedRequest:
     of the next page or None)."""
 
     def decode(answer: Answer, attempts: int) -> tuple[list[LeaseInfo], int | None]:
-        _, more, rows, *is_paged = unwrap(answer, attempts)
-        if more and not is_paged:
-            raise older_release_error(f"list more than {commands.ROWS_MAX} leases")
+        _, more, rows, *_ = unwrap(answer, attempts)
         found = [
             LeaseInfo(number, ttl / 1000, remaining / 1000, keys)
             for number, ttl, remaining, keys in sorted(rows)

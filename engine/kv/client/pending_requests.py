@@ -22,9 +22,7 @@ SHARED_FRAME_OPS = {
 """Op codes of the requests that may be batched with others in one frame, by mode (`WRITE`, `READ`
 or `LOCAL`).
 
-Any other request is sent alone, because its response may be large, or because an older replica may
-not know it and would drop the whole frame. PUT_TTL may be batched, since the client checks the
-format level first.
+Any other request is sent alone, because its response may be large.
 """
 NOTHING_DONE = ": nothing was done."
 

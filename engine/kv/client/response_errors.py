@@ -110,9 +110,3 @@ def _revision_error(code: int, nearest: int) -> EngineError:
     if code == commands.FUTURE:
         return RefusedError(f"This revision does not exist yet: the latest one is {text}.")
     return Compacted(nearest, f"This revision is compacted: the oldest one available is {text}.")
-
-
-def older_release_error(action: str) -> RefusedError:
-    return RefusedError(
-        f"A replica runs an older release, which cannot {action}: upgrade all replicas."
-    )

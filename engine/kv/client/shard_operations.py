@@ -246,7 +246,7 @@ def _merge_leases(command: Command, answers: Sequence[Answer]) -> Answer:
         _, _, least, others = merged.get(lease, (lease, ttl, remaining, 0))
         merged[lease] = lease, ttl, min(least, remaining), keys + others
     cut_off = [answer for answer in answers if answer[2]]
-    if command[1] >= commands.AFTER_ID and all(len(answer) > 4 for answer in cut_off):
+    if command[1] >= commands.AFTER_ID:
         last = min([answer[3][-1][0] for answer in cut_off], default=commands.INTEGER_MAX)
         rows = sorted([row for row in merged.values() if row[0] <= last])
         return bool(cut_off), tuple(rows), command[1] - commands.AFTER_ID

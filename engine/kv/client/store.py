@@ -10,7 +10,7 @@ from typing import Any, Self, Unpack
 
 from engine.arguments import as_integer, as_path
 from engine.closeable import Closeable
-from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
+from engine.errors import NotFoundError, UsageError
 from engine.kv import commands
 from engine.kv.client import operations, reads
 from engine.kv.client.connection import ConnectionSettings
@@ -32,7 +32,6 @@ from engine.kv.client.operations import (
 from engine.kv.client.pipeline import Batches, Pairs, Pipeline, put_requests
 from engine.kv.client.process_connections import StoreConnections
 from engine.kv.client.reads import RangeOptions
-from engine.kv.client.ttl_support import TtlSupport, level_of
 from engine.kv.client.watches.watch import Event
 from engine.kv.client.watches.watch_stream import WatchStream
 from engine.kv.sharding import ShardConfiguration, ShardedEndpoints
@@ -97,7 +96,6 @@ class Store(Closeable):
     ) -> None:
         self._engine_timeout_ns = None if timeout is None else to_nanos(timeout)
         self._engine_connections = StoreConnections(connection_settings(cluster, token, via))
-        self._engine_ttl_support = TtlSupport()
 
     @property
     def is_sharded(self) -> bool:
@@ -169,23 +167,7 @@ class Store(Closeable):
         """
         if ttl is None:
             return int(self.run(operations.put(key, value, lease)))
-        request, support = operations.put_with_ttl(key, value, lease, ttl), self._engine_ttl_support
-        name = request.command[1]
-        is_one_write = support.is_known(name)
-        if not is_one_write:
-            level = self.run(level_of(name))
-            is_one_write = support.note_level(name, level, Store.shard_count(self))
-        if is_one_write:
-            if (revision := self.run(request)) is not None:
-                return int(revision)
-            support.forget()
-        lease, _ = self.run(operations.grant_for_put(key, value, lease, ttl))
-        try:
-            return int(self.run(operations.put_with_own_lease(key, value, lease)))
-        except RefusedError:
-            with suppress(EngineError):  # then the lease ends with its ttl
-                self.run(operations.in_shard_of(key, operations.lease_revoke(lease)))
-            raise
+        return int(self.run(operations.put_with_ttl(key, value, lease, ttl)))
 
     def put_many(self, pairs: Pairs, *, lease: int = 0) -> int:
         """Write the keys of a dict, or of any iterable of (key, value), and return their number.

@@ -290,10 +290,7 @@ class LockProtocol(Generic[S]):
         of which there may be millions."""
         lowest = min(lowest_lease_after(prefix, last), commands.INTEGER_MAX - commands.AFTER_ID)
         request = operations.leases_after(max(0, lowest - 1))
-        try:
-            leases, more = yield Run(in_shard_of(shard, request), seconds)
-        except RefusedError:  # a replica of 0.2 cannot list that many leases
-            return commands.next_key(last)
+        leases, more = yield Run(in_shard_of(shard, request), seconds)
         if not leases and more is None:
             return None
         return max(commands.next_key(last), lock_key(prefix, leases[0].id if leases else more))

@@ -1,7 +1,6 @@
 """Keys of a lock: the lock's prefix, followed by the id of the key's lease in 16 hex digits.
 
-All releases write these keys. Any other key with that prefix is the program's data, or belongs to a
-lock with a longer name.
+Any other key with that prefix is the program's data, or belongs to a lock with a longer name.
 """
 
 from __future__ import annotations

@@ -1,22 +1,29 @@
 """Negotiation of a group's format level (`engine.kv.format_level`).
 
-1. The leader asks every member for the highest level that it supports. Releases before 0.3 do not
-   answer. Until all have answered, any member can return to its earlier release.
-2. It asks every member to *reserve* the lowest of those levels: to write it into its data
-   directory, which earlier releases refuse from then on.
-3. When all have done so, it appends the entry that raises the level.
+1. Every member asks the others for the highest level that they support.
+2. When enough have answered, the leader *reserves* the lowest of those levels: it writes the level
+   into its data directory, which releases without that level refuse from then on. It asks the
+   others to do the same.
+3. When enough have done so, it appends the entry that raises the level.
 
-So no release opens a log with an entry that it does not know. A member that is added later gets
-no entry and no snapshot, and therefore no vote, before it has reserved the level too.
+*Enough* normally means all, so that any member can return to the previous release until all are
+upgraded. But a group below the level of the previous release has no member that may stay as it is
+(`engine.kv.upgrade_rule`). It needs only a majority, and takes no writes before its level has
+risen.
+
+A member gets no entry and no snapshot before it has reserved the leader's level. So no release
+opens a log with an entry that it does not know, and a member that lacks the entry cannot be elected
+once that is committed.
 """
 
 # No `from __future__ import annotations` here: the codec needs the types.
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Any, Protocol
 
 from engine.kv.format_level import CURRENT_LEVEL, FIRST_LEVEL, check_level, encode_level
 from engine.kv.server.replicated_store import ReplicatedStore
-from engine.raft.messages import Appended, Propose, RequestRefused
+from engine.kv.upgrade_rule import PREVIOUS_LEVEL, mixture_error
+from engine.raft.messages import Appended, Propose, RequestRefused, WithChunk, WithEntries
 from engine.record import Record
 from engine.replica.request_handler import Replica
 from engine.runtime.stderr_log import log_warning
@@ -27,14 +34,14 @@ PAUSE_MIN: Nanos = SECOND // 20
 PAUSE_MAX: Nanos = SECOND
 """Shortest and longest pause between two queries to a member that does not answer."""
 UNANSWERED_MAX = 10
-"""Number of unanswered queries after which the leader logs a warning about a new member that gets
-no data, because it has not confirmed the format level."""
+"""Number of unanswered queries after which the leader logs a warning about a member that gets no
+data, because it has not confirmed the format level."""
 
 
 @register_message(180)
 class ReserveLevel(Record):
-    """Request of the leader that a member marks its data directory with this format level, which
-    older releases then refuse to open. It is answered with `LevelSupport`."""
+    """Request that a member marks its data directory with this format level, which releases
+    without that level then refuse to open. It is answered with `LevelSupport`."""
 
     level: int
 
@@ -60,13 +67,13 @@ class NegotiatingHandler(Protocol):
 
 
 class LevelNegotiation:
-    """Raises a group's format level once all members support it. Every member answers queries in
-    `on_message`, and the leader also calls `step` once the time `due_at` is reached."""
+    """Raises a group's format level once enough members support it. Every member answers queries in
+    `on_message`, and calls `step` once the time `due_at` is reached."""
 
     def __init__(self, handler: NegotiatingHandler) -> None:
         self._handler = handler
         self.level_max = CURRENT_LEVEL
-        """Level to which this leader raises its group."""
+        """Level to which this member raises its group."""
         self.due_at: Nanos = 0
         self._reports: dict[int, LevelSupport] = {}
         self._rounds = 0
@@ -75,6 +82,19 @@ class LevelNegotiation:
         self._proposed = (0, 0)
         """Term and format level of the last entry that this member has proposed to raise the
         level."""
+        self._confirmed: tuple[object, int] = (None, 0)
+        """Links of the last membership in which all members had reserved a level, and that
+        level."""
+        self._has_begun = False
+
+    @property
+    def holds_writes(self) -> bool:
+        """Return whether this member leads a group that must raise its level before it takes
+        writes."""
+        handler = self._handler
+        if handler.store.format_level >= min(PREVIOUS_LEVEL, self.level_max):
+            return False
+        return self._has_begun and handler.replica.raft.leader == handler.replica.raft.node_id
 
     def ask_again(self) -> None:
         """Make the next round of queries due at once, because a member may have become
@@ -82,71 +102,102 @@ class LevelNegotiation:
         self.due_at = self._rounds = 0
 
     def on_message(self, link: Link, message: ReserveLevel | LevelSupport) -> None:
-        """Handle the leader's `ReserveLevel` or a member's `LevelSupport`. Raises RefusedError if
-        this member is being added to a group whose format level its release does not know."""
+        """Handle another member's query or answer. Raises RefusedError if the group has a format
+        level that this release does not know, or is still that of an unsupported release."""
         replica = self._handler.replica
         if isinstance(message, ReserveLevel):
             check_level(message.level)
-            replica.reserve_level(message.level)
+            self._reserve(message.level)
             report = LevelSupport(replica.raft.node_id, CURRENT_LEVEL, replica.reserved_level)
             self._handler.send(link, report)
         elif self._reports.get(message.sender) != message:
+            is_member = message.sender in replica.raft.membership.peers
+            if is_member and max(message.supported, replica.reserved_level) < PREVIOUS_LEVEL:
+                raise mixture_error(f"The replica at {link.principal}")
             self._reports[message.sender] = message
             self.ask_again()
 
     def step(self, now: Nanos) -> list[Propose]:
-        """Send `ReserveLevel` to the members that have not confirmed the wanted format level. Once
-        all have confirmed a higher level than the group's, return the proposal that raises it."""
-        replica, raft = self._handler.replica, self._handler.replica.raft
-        unknown = LevelSupport(0, FIRST_LEVEL, FIRST_LEVEL)
-        reports = {member: self._reports.get(member, unknown) for member in raft.membership.peers}
-        common = min([self.level_max, *[report.supported for report in reports.values()]])
-        replica.reserve_level(max(common, self._handler.store.format_level))
+        """Send `ReserveLevel` to the members that have not confirmed the wanted format level. On
+        the leader, once enough have confirmed a higher level than the group's, return the proposal
+        that raises it."""
+        replica, store = self._handler.replica, self._handler.store
+        raft, self._has_begun = replica.raft, True
+        is_leader = raft.leader == raft.node_id
+        if is_leader:
+            self._reserve(max(self._common_level(), store.format_level))
         level = replica.reserved_level
         # Keep asking members that have reserved a lower level than this release supports, since
         # they may have been upgraded meanwhile.
-        wanted = max(level, self.level_max)
-        lagging = [member for member, report in reports.items() if report.reserved < wanted]
-        for member in lagging:
+        for member in self._below(max(level, self.level_max)):
             self._handler.send(raft.membership.links[member], ReserveLevel(level))
         self.due_at = now + min(PAUSE_MAX, PAUSE_MIN << min(self._rounds, UNANSWERED_MAX))
         self._rounds += 1
+        if not is_leader:
+            return []
         if self._rounds == UNANSWERED_MAX:
             self._log_held_back()
-        is_due = level > self._handler.store.format_level and self._proposed != (raft.term, level)
-        if not is_due or any(report.reserved < level for report in reports.values()):
+        is_due = level > store.format_level and self._proposed != (raft.term, level)
+        if not is_due or not self._can_do_without(self._below(level)):
             return []
         self._proposed = raft.term, level
         return [self._handler.make_proposal(encode_level(level), self._on_result, None)]
+
+    def _reserve(self, level: int) -> None:
+        replica = self._handler.replica
+        before = replica.reserved_level
+        replica.reserve_level(level)
+        if replica.reserved_level > before:
+            self.ask_again()
+
+    def _common_level(self) -> int:
+        """Return the highest format level that enough members support."""
+        peers = self._handler.replica.raft.membership.peers
+        supported = {
+            member: report.supported
+            for member, report in self._reports.items()
+            if member in peers and report.supported >= PREVIOUS_LEVEL
+        }
+        if not self._can_do_without([member for member in peers if member not in supported]):
+            return FIRST_LEVEL
+        return min([self.level_max, *supported.values()])
+
+    def _can_do_without(self, missing: Collection[int]) -> bool:
+        """Return whether the format level may rise without the `missing` members."""
+        if self._handler.store.format_level >= PREVIOUS_LEVEL:
+            return not missing
+        return self._handler.replica.raft.membership.has_quorum(lambda one: one not in missing)
+
+    def _below(self, level: int) -> list[int]:
+        """Return the other members that are not known to have reserved `level`."""
+        reports = self._reports
+        return [
+            member
+            for member in self._handler.replica.raft.membership.peers
+            if (reports[member].reserved if member in reports else FIRST_LEVEL) < level
+        ]
 
     def _on_result(self, answer: Appended | RequestRefused, _: None) -> None:
         if isinstance(answer, RequestRefused):
             self._proposed = (0, 0)
 
-    def _held_back(self) -> list[int]:
-        """Return the non-voting members that must not receive the log yet, because they have not
-        marked their data directory with the leader's format level."""
-        replica = self._handler.replica
-        membership, reports = replica.raft.membership, self._reports
-        return [
-            member
-            for member in membership.peers
-            if member not in membership.all_voters
-            and (reports[member].reserved if member in reports else FIRST_LEVEL)
-            < replica.reserved_level
-        ]
-
     def hold_back(self, sends: Iterable[Send]) -> Iterable[Send]:
-        """Filter Raft's outgoing messages: drop those to new members that have not confirmed the
-        group's format level yet."""
-        links = self._handler.replica.raft.membership.links
-        held = [links[member] for member in self._held_back()]
-        return [send for send in sends if send.link not in held] if held else sends
+        """Filter Raft's outgoing messages: drop entries and snapshots for members that have not
+        reserved this member's format level."""
+        replica = self._handler.replica
+        links, level = replica.raft.membership.links, replica.reserved_level
+        if self._confirmed[0] is links and self._confirmed[1] == level:
+            return sends
+        held = [links[member] for member in self._below(level)]
+        if not held:
+            self._confirmed = links, level
+        data = WithEntries, WithChunk
+        return [send for send in sends if send.link not in held or type(send.message) not in data]
 
     def _log_held_back(self) -> None:
-        replica = self._handler.replica
-        for member in self._held_back():
+        level = self._handler.replica.reserved_level
+        for member in self._below(level):
             log_warning(
                 f"member {member} gets no data: it is down, or its release does not know format "
-                f"level {replica.reserved_level} and must be upgraded"
+                f"level {level} and must be upgraded"
             )

@@ -323,7 +323,7 @@ class KvRequestHandler(RequestHandler):
             self.levels.ask_again()
             self.admission.memory.report_again()
 
-    def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
+    def filter_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
         return self.levels.hold_back(sends)
 
     def on_disconnect(self, link: Link) -> None:
@@ -351,13 +351,13 @@ class KvRequestHandler(RequestHandler):
             raft_events.append(RequestReadIndex(self.start_read_round()))
         if self.executor is not None:
             raft_events += self.executor.step(now)
+        if now >= self.levels.due_at:
+            raft_events += self.levels.step(now)
         raft = self.replica.raft
         if raft.leader != raft.node_id:
             return raft_events
         if now >= self.deadlines.check_at or self.deadlines.caught_up_term != raft.term:
             raft_events += self.deadlines.step(now)
-        if now >= self.levels.due_at:
-            raft_events += self.levels.step(now)
         if self._expiry_due(now):
             self._expiry_pending = True
             self._expiry_at = now + EXPIRY_INTERVAL
@@ -752,6 +752,7 @@ class KvRequestHandler(RequestHandler):
 
     def take_sends(self) -> list[Send]:
         raft = self.replica.raft
+        self.holds_writes = self.holds_writes or self.levels.holds_writes
         self._check_watches()
         if self._pending_proposals:
             index = self._pending_proposals[-1].entry_index

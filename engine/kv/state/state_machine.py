@@ -139,8 +139,8 @@ class KvStateMachine(StoreState):
 
     def _accepts(self, message: object) -> TypeGuard[tuple[Any, ...]]:
         """Return whether a decoded frame of writes is well-formed, and uses only operations of the
-        group's format level. Newer operations must count as malformed, since members of older
-        releases treat them so."""
+        group's format level. Newer operations count as malformed, as they do on members that
+        support only that level."""
         return well_formed_write(message) and (
             self.level >= CURRENT_LEVEL or required_level(message[1:]) <= self.level
         )

@@ -11,7 +11,7 @@ kind, and a msgpack array::
     head   = 32 [version, configuration]     the newest one: the body of its message
     shard  = 33 [number]
     store  = head leases* … end              a snapshot of `engine.kv.state.snapshot_codec`
-    origin = 35 [store, time]                see `BackupOrigin`; release 0.2 skips it
+    origin = 35 [store, time]                see `BackupOrigin`; not in backups of 0.2
     end    = 34 [shards]                     their number
 
 Shards are in any order. `engine.shards.admin.restore` creates a new store from the file.

@@ -27,7 +27,6 @@ class GroupReport(Record):
 
     `configuration` is the shard configuration that the group has adopted; None if it has none yet.
     The remaining fields, such as the group's random identity, come from its `GroupDetails` message.
-    They are empty if it runs release 0.2, which lacks that message.
     """
 
     shards: GroupShards

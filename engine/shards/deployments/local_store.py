@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
-from engine.kv.admin.cluster_control import stop_cluster, stop_clusters
+from engine.kv.admin.cluster_control import check_releases, stop_cluster, stop_clusters
 from engine.kv.admin.endpoints import ClusterEndpoints, resolve_cluster
 from engine.kv.cluster_config import has_log, load_cluster, mark_as_sharded
 from engine.kv.part_list import (
@@ -162,19 +162,12 @@ def check_running(folder: str) -> None:
         raise ConnectionFailed(problem)
 
 
-def check_release(folder: str) -> None:
-    """Raise RefusedError if a running replica in `folder` is of a release that does not support
-    shards. Such a replica would ignore the conversion to a sharded store, and diverge from the
-    others."""
-    running = resolve_cluster(folder).statuses(STATUS_SECONDS)
-    for replica in load_cluster(folder):
-        if replica.id in running:
-            with GroupClient([replica.client]) as client:
-                if client.shards() is None:
-                    raise RefusedError(
-                        f"Replica {replica.id} in {folder} runs a release without shards: restart "
-                        "the store with this release first."
-                    )
+def check_running_releases(folder: str) -> None:
+    """Raise RefusedError if a running replica of the store in `folder`, sharded or not, has an
+    unsupported release."""
+    for part in list_parts(folder) if is_sharded(folder) else (1,):
+        if is_running(path := part_folder(folder, part)):
+            check_releases(resolve_cluster(path).statuses(STATUS_SECONDS), part_name(part))
 
 
 # --- set-up ---------------------------------------------------------------------------------------
@@ -278,8 +271,6 @@ def _prepare_group(folder: str, group: int, shard_count: int) -> None:
     sharded store. Group 1 keeps its keys and starts with all shards."""
     path, controllers = group_folder(folder, group), endpoints_of(controllers_folder(folder)).peers
     _record_new_folder(folder, group)
-    if group == 1:
-        check_release(path)
     replicas = resolve_cluster(path)._replace(leader_timeout=WAIT_SECONDS)
     enable_sharding(replicas, group, shard_count, controllers, holds_all=group == 1)
     mark_as_sharded(path)

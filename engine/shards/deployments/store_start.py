@@ -28,7 +28,7 @@ from engine.shards.deployments.store_folders import (
     list_parts,
     part_folder,
 )
-from engine.shards.deployments.store_process import StoreProcess, is_running
+from engine.shards.deployments.store_process import StoreProcess
 from engine.terminal import quote_path
 
 GROUPS = 2
@@ -70,6 +70,7 @@ class StoreStart:
                 f"{folder} has no cluster.json, since a restore was interrupted: restore into a "
                 "new folder."
             )
+        local_store.check_running_releases(folder)
         if not is_sharded(folder):
             self._enter_new_store(group_count, shard_count or default_shards)
         elif group_count is not None and group_count < (count := len(group_numbers(folder))):
@@ -144,8 +145,6 @@ class StoreStart:
             self._flags_of(part)  # refuses invalid flags before anything is written
         replicas = read_cluster(folder)[0] if exists else []
         first = Part(JOINING, replicas[0].sockets) if any(map(has_log, replicas)) else new
-        if is_running(folder):
-            local_store.check_release(folder)
         create_directory(folder)
         with edit_parts(folder, shard_count) as parts:
             if not parts:

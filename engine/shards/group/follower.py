@@ -1,9 +1,9 @@
 """Polling of the shard controller by a group's leader, which asks for admission to the store and
 for the next configuration. It does no I/O.
 
-A controller that runs a release without group identities ignores `GetAdmission`. So a group that
-was never admitted also sends `GetConfiguration` with the request number `WITHOUT_ADMISSION`, which
-only such a controller answers.
+A controller with the data of release 0.2 has no group identities until its format level has risen.
+So a group that was never admitted also sends `GetConfiguration` with the request number
+`WITHOUT_ADMISSION`, which only such a controller answers.
 """
 
 from __future__ import annotations

@@ -318,7 +318,6 @@ function drawCharts() {
   drawRates();
   for (const [kind, history] of Object.entries(latencies))
     drawLatency(byId(kind + "-latency"), history);
-  byId("latency-incomplete").hidden = !latencies.writes.incomplete;
 }
 
 /* The scale is logarithmic, so that one slow second does not flatten all others. */

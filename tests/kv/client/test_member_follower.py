@@ -7,10 +7,11 @@ from random import Random
 import pytest
 
 from engine.kv.client.group_directory import KnownStore
-from engine.kv.client.member_follower import GRACE, RENEW_INTERVAL, MemberFollower
+from engine.kv.client.member_follower import GRACE, PROBE, RENEW_INTERVAL, MemberFollower
 from engine.kv.client.routing_core import RoutingCore
 from engine.kv.messages import Time
 from engine.kv.sharding import StoreEndpoints
+from engine.kv.upgrade_rule import UNANSWERED_PROBES
 from engine.replica.address_messages import GetMembers, Members
 from engine.sansio import LinkChanged, Received, peer
 
@@ -87,17 +88,30 @@ def test_outdated_list_brings_no_removed_member_back(client):
     assert client.servers == [B, C, D]
 
 
+def test_replica_that_never_lists_its_members_is_refused_until_it_is_upgraded():
+    client = Client([A])
+    client.connect(A)
+    assert client.receive(A, Time(1, 0, 5)) == []
+    for _ in range(UNANSWERED_PROBES):
+        assert (client.follower.refusals, client.asked()) == ({}, {A})
+        assert client.receive(A, Time(1, PROBE, 5)) == []
+    assert "stop all replicas" in str(client.follower.refusals[A])
+    client.disconnect(A)
+    client.connect(A, report(1, 1))
+    assert (client.follower.refusals, len(client.receive(A, Time(1, 0, 5)))) == ({}, 1)
+
+
+def test_replica_whose_member_list_was_lost_is_asked_again():
+    client = Client([A])
+    client.connect(A, *[Time(1, 0, 5)] * 2 * UNANSWERED_PROBES)
+    assert (client.follower.refusals, client.asked()) == ({}, {A})
+    assert len(client.receive(A, report(1, 1), Time(1, PROBE, 5))) == 1
+
+
 def test_moved_member_is_followed(client):
     client.disconnect(A)
     client.receive(B, report(2, 1, 2, 3, m1=E))
     assert client.servers == [B, C, E]
-
-
-def test_member_of_an_earlier_release_keeps_its_address(client):
-    client.disconnect(A)
-    client.receive(B, report(2, 1, 2, 3, commit=11, m1=""))
-    client.connect(A, Time(1, 0, 5))
-    assert client.usable == {A, B, C}
 
 
 @pytest.mark.parametrize("answer", [report(7, 7, commit=99, m7=A, keys="theirs"), Time(7, 0, 5)])

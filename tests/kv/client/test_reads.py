@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from kv.machine_requests import read, run_request
 
-from engine.errors import RefusedError
 from engine.kv import commands as c
 from engine.kv.client import operations, reads
 from engine.kv.client.operations import PreparedRequest
@@ -106,27 +105,6 @@ def test_remaining_time_of_lease_shrinks_without_entries() -> None:
 
 
 # --- older releases -------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize("others", [0, 1])
-def test_older_release_lists_all_leases_or_is_named(
-    others: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(c, "ROWS_MAX", 2)
-    shards = [OlderRelease(), *[KvStateMachine() for _ in range(others)]]
-    write(shards[0], c.lease_grant(9000, 7), c.lease_grant(9000, 3))
-    assert [lease.id for lease in all_leases(*shards)] == [3, 7]
-    write(shards[0], c.lease_grant(9000, 5))
-    with pytest.raises(RefusedError, match="older release, which cannot list more than 2 leases"):
-        all_leases(*shards)
-
-
-@pytest.mark.parametrize("others", [0, 1])
-def test_older_release_never_gives_current_value_for_a_revision(others: int) -> None:
-    shards = [*[KvStateMachine() for _ in range(others)], OlderRelease()]
-    write(shards[-1], c.put(b"k", b"v"))
-    with pytest.raises(RefusedError, match="older release, which cannot read keys at an earlier"):
-        run(operations.page("", "", revision=0), *shards)
 
 
 # --- revisions ------------------------------------------------------------------------------------

@@ -50,8 +50,8 @@ OF_REPLICAS = [
 ]  # fmt: skip
 """Functions of `commands` that encode and decode the protocol, and take no argument of a user."""
 HELPERS = [
-    "as_bytes", "as_optional_bytes", "get_or_kind", "grant_for_put", "in_shard_of", "leases_after",
-    "old_lock_keys", "or_none", "put_with_own_lease", "watch_start", "watched_range",
+    "as_bytes", "as_optional_bytes", "get_or_kind", "in_shard_of", "leases_after",
+    "old_lock_keys", "or_none", "watch_start", "watched_range",
 ]  # fmt: skip
 """Functions that `operations` exports only because earlier releases did."""
 

@@ -13,9 +13,8 @@ from engine.kv.client import operations
 DAY = 86_400
 
 
-def test_put_is_one_write_that_leaves_no_lease(store, blocking_store, prefix, monkeypatch):
+def test_put_is_one_write_that_leaves_no_lease(store, blocking_store, prefix):
     before = {lease.id for lease in store.leases()}
-    monkeypatch.setattr(operations, "grant_for_put", None)
     keys = [f"{prefix}{number}" for number in range(5)]
     for key in 4 * keys:
         assert store.put(key, "v", ttl=DAY) == blocking_store.get(key).modified

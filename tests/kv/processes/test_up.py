@@ -8,7 +8,6 @@ import os
 import re
 import shutil
 import signal
-import socket
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -168,20 +167,6 @@ def test_copies_started_in_turn_never_share_sockets(
         open_cluster(copies_without_identity[1]) as b,
     ):
         assert a != b
-
-
-def test_sockets_of_an_earlier_version_are_seen(copies_without_identity: tuple[Path, Path]) -> None:
-    """An earlier version listens there, but does not lock the folder."""
-    sockets = json.loads((copies_without_identity[0] / "cluster.json").read_text())["sockets"]
-    os.mkdir(sockets, 0o700)
-    with socket.socket(socket.AF_UNIX) as replica:
-        replica.bind(f"{sockets}/1.admin")
-        replica.listen()
-        with open_cluster(copies_without_identity[1]) as other:
-            assert other != sockets
-        assert os.listdir(sockets) == ["1.admin"]
-    with open_cluster(copies_without_identity[0]) as now:
-        assert now == sockets, "sockets of a dead process are reused"
 
 
 def test_a_folder_that_was_moved_keeps_its_sockets(tmp_path: Path) -> None:

@@ -166,12 +166,6 @@ def test_second_upgrade_is_refused_until_the_first_disconnects(three: Cluster) -
     assert start_times(three) == started
 
 
-def test_older_release_is_refused_if_the_supervisor_does_not_restart(three: Cluster) -> None:
-    endpoints, older = resolve_cluster(three.dir), all_statuses(three)[1]._replace(figures=())
-    with pytest.raises(RefusedError, match="would not start it again"):
-        choose_method(endpoints, endpoints.replicas[0], older, [], WATCHDOG)
-
-
 def test_replica_that_does_not_come_back_stops_the_upgrade(
     three: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: Any
 ) -> None:
@@ -225,14 +219,6 @@ def test_sharded_store_is_upgraded_with_its_controller(tmp_path: Path) -> None:
     groups = [one["group"] for one in json.loads(ran.out)["replicas"]]
     assert groups == ["controller", "group 1", "group 2"]
     assert upgrade(folder).code == 3
-
-
-def test_older_release_is_restarted_by_its_supervisor(tmp_path: Path) -> None:
-    with cluster(tmp_path, "--replicas", "1") as one:
-        endpoints, older = resolve_cluster(one.dir), all_statuses(one, 1)[1]._replace(figures=())
-        with choose_method(endpoints, endpoints.replicas[0], older, [], WATCHDOG) as restart:
-            restart()
-        one.wait_until_restarted(1, older.pid)
 
 
 # --- decisions ------------------------------------------------------------------------------------
@@ -322,7 +308,7 @@ def test_restart_is_recognised_also_with_the_same_pid() -> None:
         assert has_restarted(status(1), status(1, **changes))
 
 
-def test_remote_replica_of_an_older_release_needs_a_command() -> None:
+def test_replica_that_cannot_restart_itself_needs_a_command() -> None:
     with pytest.raises(RefusedError, match="add `-- COMMAND`"):
         choose_method(ClusterEndpoints(REPLICAS, "", {}), REPLICAS[0], status(1), [], 1)
 

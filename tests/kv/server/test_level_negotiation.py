@@ -1,5 +1,5 @@
 """Format levels: their effect on the state, and the leader's steps to raise them.
-`tests/releases` has real replicas of an earlier release."""
+`tests/releases` has real replicas of other releases."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from engine.kv.server.frame_rights import newer_operation_refusal
 from engine.kv.server.level_negotiation import LevelNegotiation, LevelSupport, ReserveLevel
 from engine.kv.sharding import number_for
 from engine.kv.state.state_machine import KvStateMachine
+from engine.kv.upgrade_rule import PREVIOUS_LEVEL
 from engine.raft.membership import JOINING, VOTER, Configuration, Member, Membership
+from engine.raft.messages import WithChunk, WithEntries
 from engine.sansio import Send, peer
 from engine.shards.group.group_snapshot import encode_group, read_snapshot
 from engine.shards.group.group_state import GroupState, split_store
@@ -78,13 +80,15 @@ def test_unknown_level_stops_the_replica(state):
 
 
 class Leader:
-    """Request handler of member 1, whose group has the voter 2 and the learner 3."""
+    """Request handler of member 1, whose group has the voters 2 and 3 and the learner 4."""
 
-    def __init__(self):
-        members = [Member(1, "1", VOTER), Member(2, "2", VOTER), Member(3, "3", JOINING)]
+    def __init__(self, level=FIRST_LEVEL):
+        roles = VOTER, VOTER, VOTER, JOINING
+        members = [Member(one, str(one), role) for one, role in enumerate(roles, 1)]
         membership = Membership(1, Configuration(tuple(members)))
-        self.raft = SimpleNamespace(node_id=1, term=1, membership=membership)
-        self.replica, self.store, self.reserved_level = self, KvStateMachine(), FIRST_LEVEL
+        self.raft = SimpleNamespace(node_id=1, leader=1, term=1, membership=membership)
+        self.replica, self.store, self.reserved_level = self, KvStateMachine(), level
+        self.store.format_level = level
         self.levels, self.sent = LevelNegotiation(self), []
 
     def reserve_level(self, level):
@@ -99,36 +103,64 @@ class Leader:
     def step_after(self, *reports):
         """Return the proposals and the messages after these answers."""
         for report in reports:
-            self.levels.on_message(peer(""), LevelSupport(*report))
+            self.levels.on_message(peer("address"), LevelSupport(*report))
         self.sent = []
         return self.levels.step(0), self.sent
 
-    def recipients(self):
-        sends = [Send(peer(name), "entries") for name in "23"]
-        return [send.link.principal for send in self.levels.hold_back(sends)]
+    def recipients(self, kind=WithEntries):
+        sends = [Send(peer(name), kind(None, 1)) for name in "234"]
+        return "".join(send.link.principal for send in self.levels.hold_back(sends))
 
 
-def asked(level, *members):
-    return [], [(member, ReserveLevel(level)) for member in members]
+def asked(level, members):
+    return [(member, ReserveLevel(level)) for member in members]
 
 
-def test_level_is_reserved_everywhere_before_its_entry_exists():
+def test_new_group_needs_only_a_majority_and_holds_writes_until_its_level_has_risen():
     leader, level = Leader(), CURRENT_LEVEL
-    assert leader.step_after((2, level, 1)) == asked(1, "2", "3")
-    assert (leader.reserved_level, leader.recipients()) == (1, ["2", "3"])
-    assert leader.step_after((3, 9, 1)) == asked(level, "2", "3")
-    assert (leader.reserved_level, leader.recipients()) == (level, ["2"])
-    assert leader.step_after((2, level, level)) == asked(level, "3")
-    assert leader.step_after((3, 9, level)) == ([encode_level(level)], [])
-    assert (leader.step_after(), leader.recipients()) == (([], []), ["2", "3"])
+    assert leader.step_after((4, level, 1)) == ([], asked(1, "234"))
+    assert leader.step_after((2, 9, 1)) == ([], asked(level, "234"))
+    assert leader.step_after((4, level, level)) == ([], asked(level, "23"))
+    assert leader.step_after((2, 9, level)) == ([encode_level(level)], asked(level, "3"))
+    assert (leader.step_after()[0], leader.levels.holds_writes) == ([], True)
+    leader.store.apply(encode_level(level))
+    assert not leader.levels.holds_writes
 
 
-def test_level_stays_until_the_last_member_is_upgraded():
+@pytest.mark.parametrize("kind", [WithEntries, WithChunk])
+def test_member_gets_no_data_before_it_has_reserved_the_level(kind):
     leader = Leader()
-    leader.store.format_level = 3
-    assert leader.step_after((2, 3, 3), (3, 4, 3)) == asked(3, "2", "3")
-    assert leader.step_after((2, 4, 3)) == asked(4, "2", "3")
-    assert leader.step_after((2, 4, 4), (3, 4, 4))[0] == [encode_level(4)]
+    assert leader.recipients(kind) == "234"
+    leader.step_after((2, CURRENT_LEVEL, 1))
+    assert leader.recipients(kind) == ""
+    leader.step_after((2, CURRENT_LEVEL, CURRENT_LEVEL), (3, PREVIOUS_LEVEL - 1, 1))
+    assert leader.recipients(kind) == "2"
+
+
+def test_follower_asks_the_others_but_reserves_nothing():
+    follower = Leader()
+    follower.raft.leader = 2
+    assert follower.step_after((2, CURRENT_LEVEL, 1)) == ([], asked(1, "234"))
+    assert not follower.levels.holds_writes
+
+
+def test_level_of_the_previous_release_stays_until_the_last_member_is_upgraded():
+    old, new = PREVIOUS_LEVEL, PREVIOUS_LEVEL + 1
+    leader = Leader(old)
+    leader.levels.level_max = new
+    assert leader.step_after((2, new, old), (4, new, old)) == ([], asked(old, "234"))
+    assert leader.step_after((3, old, old)) == ([], asked(old, "234"))
+    assert (leader.recipients(), leader.levels.holds_writes) == ("234", False)
+    assert leader.step_after((3, new, old)) == ([], asked(new, "234"))
+    assert leader.step_after((2, new, new), (3, new, new)) == ([], asked(new, "4"))
+    assert leader.step_after((4, new, new)) == ([encode_level(new)], [])
+
+
+def test_replica_stops_beside_an_unsupported_release_before_it_has_reserved_a_level():
+    leader = Leader()
+    with pytest.raises(RefusedError, match=r"replica at address .* stop all replicas"):
+        leader.step_after((2, PREVIOUS_LEVEL - 1, 1))
+    assert leader.reserved_level == FIRST_LEVEL
 
 
 def test_member_refuses_to_join_a_group_of_an_unknown_level():

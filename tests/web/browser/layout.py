@@ -68,4 +68,3 @@ def check_latency_charts(tab: Tab, cluster: str) -> None:
     for *figures, median_y, tail_y in shown:
         assert all(re.fullmatch(r"[\d.]+\s[µm]?s", figure) for figure in figures), figures
         assert 0 < tail_y <= median_y
-    assert tab.run("document.getElementById('latency-incomplete').hidden")

@@ -47,7 +47,7 @@ class ExpiryClient(SimulatedClient):
     ) -> None:
         super()._on_succeeded(lane, planned, response, result)
         checker, found = self.cluster.store_checker, []
-        if planned.kind == "put expiring" and result is not None:
+        if planned.kind == "put expiring":
             checker.expiry.puts[planned.tokens[0]].acknowledged_at = self.cluster.queue.now
         elif planned.kind == "get expiring":
             checker.check_get(lane.name, planned.subject, response)
