@@ -9,6 +9,23 @@ from releases.builds import PREVIOUS, ROOT, built_release
 from support import CommandResult, engine
 
 CURRENT = "current"
+WITH_LOWER_LEVEL = """
+import engine
+from engine.kv import format_level
+
+engine.__version__, format_level.CURRENT_LEVEL = "0.4.0", 4
+"""
+WITHOUT_LEVELS = """
+import engine
+from engine.kv.server.level_negotiation import LevelNegotiation
+from engine.replica.address_publisher import AddressPublisher
+
+engine.__version__ = "0.1.0"
+LevelNegotiation.on_message = LevelNegotiation.step = AddressPublisher.on_message = lambda *_: []
+"""
+UNSUPPORTED = {"lower level": WITH_LOWER_LEVEL, "no levels": WITHOUT_LEVELS}
+"""Changes that make the previous release answer like the ones before it, by the name under which
+the result can be installed."""
 
 
 class Installation:
@@ -40,4 +57,5 @@ class Installation:
             packages.mkdir()
             (packages / "engine").symlink_to(source / "engine")
             (packages / "engine_cmd").symlink_to(source / "cmd")
+            (packages / "sitecustomize.py").write_text(UNSUPPORTED.get(version, ""))
         return packages

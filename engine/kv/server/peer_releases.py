@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import closing, suppress
+from contextlib import closing
 from time import monotonic_ns
 
 from engine.errors import EngineError
@@ -26,12 +26,13 @@ REPLY_TIMEOUT = SECOND
 def check_peer_releases(config: ReplicaConfig) -> None:
     """Raise RefusedError if a running member of the group has an unsupported release. That is
     possible only until the group has reserved the format level of the previous release."""
-    member, level = read_member_file(config.folder)
-    if level >= PREVIOUS_LEVEL:
-        return
-    recorded: dict[int, str] = {}
-    with suppress(EngineError, OSError):  # opening the log reports the problem
+    try:
+        member, level = read_member_file(config.folder)
+        if level >= PREVIOUS_LEVEL:
+            return
         recorded = read_members(config.folder)
+    except (EngineError, OSError):
+        return  # the replica reports the problem when it opens its data
     if not recorded and member in config.initial_members:
         return  # founders start together, and would all wait for each other
     pairs = [*recorded.items(), *config.initial_members.items()]
