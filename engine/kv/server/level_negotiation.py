@@ -72,8 +72,6 @@ class LevelNegotiation:
 
     def __init__(self, handler: NegotiatingHandler) -> None:
         self._handler = handler
-        self.level_max = CURRENT_LEVEL
-        """Level to which this member raises its group."""
         self.due_at: Nanos = 0
         self._reports: dict[int, LevelSupport] = {}
         self._rounds = 0
@@ -92,7 +90,7 @@ class LevelNegotiation:
         """Return whether this member leads a group that must raise its level before it takes
         writes."""
         handler = self._handler
-        if handler.store.format_level >= min(PREVIOUS_LEVEL, self.level_max):
+        if handler.store.format_level >= PREVIOUS_LEVEL:
             return False
         return self._has_begun and handler.replica.raft.leader == handler.replica.raft.node_id
 
@@ -129,7 +127,7 @@ class LevelNegotiation:
         level = replica.reserved_level
         # Keep asking members that have reserved a lower level than this release supports, since
         # they may have been upgraded meanwhile.
-        for member in self._below(max(level, self.level_max)):
+        for member in self._below(CURRENT_LEVEL):
             self._handler.send(raft.membership.links[member], ReserveLevel(level))
         self.due_at = now + min(PAUSE_MAX, PAUSE_MIN << min(self._rounds, UNANSWERED_MAX))
         self._rounds += 1
@@ -160,7 +158,7 @@ class LevelNegotiation:
         }
         if not self._can_do_without([member for member in peers if member not in supported]):
             return FIRST_LEVEL
-        return min([self.level_max, *supported.values()])
+        return min([CURRENT_LEVEL, *supported.values()])
 
     def _can_do_without(self, missing: Collection[int]) -> bool:
         """Return whether the format level may rise without the `missing` members."""

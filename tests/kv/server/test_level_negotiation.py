@@ -144,10 +144,10 @@ def test_follower_asks_the_others_but_reserves_nothing():
     assert not follower.levels.holds_writes
 
 
-def test_level_of_the_previous_release_stays_until_the_last_member_is_upgraded():
+def test_level_of_the_previous_release_stays_until_the_last_member_is_upgraded(monkeypatch):
     old, new = PREVIOUS_LEVEL, PREVIOUS_LEVEL + 1
     leader = Leader(old)
-    leader.levels.level_max = new
+    monkeypatch.setattr("engine.kv.server.level_negotiation.CURRENT_LEVEL", new)
     assert leader.step_after((2, new, old), (4, new, old)) == ([], asked(old, "234"))
     assert leader.step_after((3, old, old)) == ([], asked(old, "234"))
     assert (leader.recipients(), leader.levels.holds_writes) == ("234", False)
