@@ -26,7 +26,7 @@ NO_DISK_SPACE = (
 )
 LEVEL_TOO_LOW = (
     b"-ERR the store serves no Redis commands until its format level has risen, which needs all "
-    b"replicas: start those that `engine kv status` shows as down, or replace them with "
+    b"replicas: start those that are down (see `engine kv status`), or replace them with "
     b"`engine kv member replace ID`\r\n"
 )
 CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot"
