@@ -27,7 +27,7 @@ MODULES = {
     "verdicts": "jobs.compare_verdicts",
     "store": "store.throughput",
     "requests": "store.request_targets",
-    "release": "store.against_release",
+    "costs": "store.costs",
     "crowds": "store.crowds",
     "gateway": "store.gateway",
     "queues": "store.queues",

@@ -32,7 +32,7 @@ FULL_OPTIONS = {
     "tables": "--rounds 3",
     "hyperfine": "--size 128M",
     "store": "--kills 3 --keys 1000000",
-    "release": "--rounds 5",
+    "costs": "--rounds 5",
     "crowds": "--lanes 1 --rounds 3",
     "queues": "--seconds 2 --jobs 1500 --faults 2",
     "clusters": "--at-once 3",

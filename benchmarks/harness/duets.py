@@ -9,7 +9,9 @@ commands.
 
 from __future__ import annotations
 
+import argparse
 import os
+import shutil
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -30,6 +32,18 @@ Costs = Sequence[Sequence[float]]
 """Measured costs, with one row for each round: the cost with this build, followed by that with the
 other build if there is one."""
 THRESHOLD = 0.05
+
+
+def add_against(parser: argparse.ArgumentParser) -> None:
+    """Add the flag that names the other build."""
+
+    def interpreter(path: str) -> str:
+        if not shutil.which(path):
+            raise argparse.ArgumentTypeError(f"there is no program {path}")
+        return path
+
+    help_text = "compare with the build of engine that this interpreter has"
+    parser.add_argument("--against", type=interpreter, metavar="PYTHON", help=help_text)
 
 
 def pin(pids: Iterable[int], turn: int) -> None:
@@ -65,13 +79,13 @@ def compare_costs(costs: Mapping[str, Costs]) -> list[Change]:
     return compare_cases(cases(1), cases(0), THRESHOLD, paired=True)
 
 
-def release_target(text: str, rounds: Costs, unit: str, bound: float | None) -> Target:
-    """Return a `Target` for a cost relative to that of the earlier release. If no release was
-    measured, report the cost itself, without a bound."""
+def cost_target(text: str, rounds: Costs, unit: str, *, in_duets: bool = False) -> Target:
+    """Return a `Target` for a cost relative to that of the other build, or for the cost itself if
+    there is no other. Only duets are exact enough for the bound that the cost has not risen."""
     ours, *theirs = map(median, zip(*rounds, strict=True))
     if not theirs:
         return Target(text, ours, None, unit)
     (change,) = compare_costs({text: rounds})
-    text += f" ({format_number(ours)} {unit}) ÷ the release's ({format_number(theirs[0])} {unit})"
+    text += f" ({format_number(ours)} {unit}) ÷ the other's ({format_number(theirs[0])} {unit})"
     noise = "" if change.noise is None else f", noise ±{change.noise:.1%}"
-    return Target(text + noise, change.after, bound, "x")
+    return Target(text + noise, change.after, 1 + THRESHOLD if in_duets else None, "x")

@@ -148,14 +148,13 @@ class Corpora(TableWorkload):
         ours: str,
         others: Sequence[str],
         bound: float | None,
-        at_least: bool = False,
     ) -> None:
         """Add the target for the time of `ours`, relative to the sum of the times of `others`."""
         wall, *walls = (seconds(rows.get(name)) for name in (ours, *others))
         base = " + ".join(map(with_seconds, others, walls))
         text = f"{title}: {with_seconds(ours, wall)}, relative to {base}"
         ratio = wall / sum(walls) if wall and all(walls) else None
-        self.goals.append(Target(text, ratio, bound, "x", at_least))
+        self.goals.append(Target(text, ratio, bound, "x"))
 
     def beside_plain(
         self, title: str, plain: Corpus, given: Inputs, *taking: Competitor

@@ -1,9 +1,10 @@
 """Benchmark of the counts that take long, and of the number of cores that they could use.
 
-Each row has whole commands of `engine count` that write the full table, in rounds with an earlier
-release (`--baseline`) and with peers. *P* is the count of the same text as one plain file. The
-decoders discard their output, and WikiExtractor only writes the text of the articles. DuckDB and
-Polars write the same sorted table of n-grams as engine does with `--words letters`.
+Each row has whole commands of `engine count` that write the full table, in rounds with the
+*baseline*, the build that `--against` names, and with peers. *P* is the count of the same text as
+one plain file. The decoders discard their output, and WikiExtractor only writes the text of the
+articles. DuckDB and Polars write the same sorted table of n-grams as engine does with
+`--words letters`.
 
 The long counts gain from parallelism, which only turns can show. Plain text must merely be no
 slower than with the baseline, so its target is for the CPU time in duets (`harness/duets.py`).
@@ -30,7 +31,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from harness import thread_times
-from harness.duets import THRESHOLD, release_target
+from harness.duets import add_against, cost_target
 from harness.rounds import Competitor, Result, Rounds, run_duet, run_rounds
 from harness.system_info import environment
 from harness.targets import Target
@@ -81,10 +82,11 @@ class Scaling(Corpora):
     def __init__(self, options: argparse.Namespace, work: Path) -> None:
         super().__init__(options, work)
         self.profiles: dict[str, thread_times.Profile] = {}
+        self.baseline = [options.against, "-P", "-m", "engine"] if options.against else []
 
     def execute(self) -> None:
-        if not self.options.baseline:
-            self.missing[BASELINE] = "name the command `engine` of a release with --baseline"
+        if not self.options.against:
+            self.missing[BASELINE] = "name the interpreter of another build with --against"
         for name in self.options.only:
             ROWS[name](self)
         if self.profiles:
@@ -96,7 +98,7 @@ class Scaling(Corpora):
 
     def reference(self, source: Source, name: str, paths: Sequence[Path], *flags: str) -> Path:
         """Return the table with which the outputs of a row are compared."""
-        program = [self.options.baseline] if self.options.baseline else engine_command()
+        program = self.baseline or engine_command()
 
         def write(to: Path) -> None:
             command = count_command(program, paths, flags, 1, to)
@@ -116,9 +118,9 @@ class Scaling(Corpora):
     # --- competitors, rounds and targets ---------------------------------------------------------
 
     def counting(self, name: str, count: Count, workers: int = 0) -> Competitor:
-        """Return a competitor that runs `engine count`: that of the earlier release if `name` is
+        """Return a competitor that runs `engine count`: that of the other build if `name` is
         `BASELINE`, and otherwise that of this installation."""
-        program = [self.options.baseline] if name == BASELINE else engine_command()
+        program = self.baseline if name == BASELINE else engine_command()
         workers = workers or self.options.workers
         command = partial(count_command, program, count.paths, count.flags, workers)
         return Competitor(
@@ -132,10 +134,10 @@ class Scaling(Corpora):
     def compare(
         self, title: str, size: int, count: Count, *others: Competitor
     ) -> dict[str, Result]:
-        """Measure a count together with the earlier release and `others`, and then record the CPU
+        """Measure a count together with the other build and `others`, and then record the CPU
         time of its threads. Return the results by name."""
         options = self.options
-        names = (ENGINE, BASELINE) if options.baseline else (ENGINE,)
+        names = (ENGINE, BASELINE) if options.against else (ENGINE,)
         taking = [*(self.counting(name, count) for name in names), *others]
         if options.rounds:
             os.sync()  # no run may compete with the writeback of new inputs
@@ -186,7 +188,7 @@ class Scaling(Corpora):
         count = Count(dump.paths, partial(similar_words, self.reference(dump, "words", dump.paths)))
         peers = self.wiki_extractor(dump) if WIKI_PEER in options.peers else []
         rows = self.compare(title, dump.bytes, count, *peers)
-        self.add_ratio(title, rows, BASELINE, [ENGINE], 7, at_least=True)
+        self.add_ratio(title, rows, ENGINE, [BASELINE], None)
         for peer in peers:
             self.add_ratio(title, rows, ENGINE, [peer.name], None)
 
@@ -232,7 +234,7 @@ class Scaling(Corpora):
         count = self.exact_count(name, self.texts.paths, f"--ngram={size}", out=out)
         others = self.ngram_peers(name, size, count)
         rows = self.compare(title, self.texts.bytes, count, *others)
-        self.add_ratio(title, rows, ENGINE, [BASELINE], 0.65)
+        self.add_ratio(title, rows, ENGINE, [BASELINE], None)
         for peer in others[1:]:
             self.add_ratio(title, rows, LETTERS, [peer.name], None)
         share = 100 * self.profiles[title].share if title in self.profiles else None
@@ -273,7 +275,7 @@ class Scaling(Corpora):
             pair = [self.counting(side, count) for side in (ENGINE, BASELINE)]
             turns = range(2 * options.rounds or 1)  # each side starts first equally often
             cpu = [run_duet(pair, self.work, turn, options.timeout) for turn in turns]
-            self.goals.append(release_target(f"{title}: CPU time", cpu, "s", 1 + THRESHOLD))
+            self.goals.append(cost_target(f"{title}: CPU time", cpu, "s", in_duets=True))
 
 
 ROWS: dict[str, Callable[[Scaling], None]] = {
@@ -303,7 +305,7 @@ def parse() -> argparse.Namespace:
     parser = make_parser(__doc__, rounds=3)
     add = parser.add_argument
     add("--only", nargs="+", choices=ROWS, default=list(ROWS), metavar="NAME", help=", ".join(ROWS))
-    add("--baseline", metavar="PATH", help="the command engine of release 0.4, with its extras")
+    add_against(parser)
     add("--texts", type=text_files, metavar="FOLDER", help="*.txt in UTF-8 (default: generated)")
     add("--dump", type=dump_file, metavar="FILE", help="MediaWiki in bzip2 (default: generated)")
     add("--size", type=inputs.parse_size, default="200M", help="of generated text (default 200M)")
@@ -317,9 +319,8 @@ def parse() -> argparse.Namespace:
     options = parser.parse_args()
     if options.quick:
         options.size, options.rounds = inputs.parse_size("300K"), 0
-    for flag, path in (("--baseline", options.baseline), ("--peers-python", options.peers_python)):
-        if path and not shutil.which(path):
-            parser.error(f"{flag}: there is no program {path}")
+    if not shutil.which(options.peers_python):
+        parser.error(f"--peers-python: there is no program {options.peers_python}")
     return options
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from statistics import geometric_mean, median
 from typing import Any
 
-from harness.duets import compare_costs, duet, pin
+from harness.duets import add_against, compare_costs, duet, pin
 from harness.system_info import environment
 from harness.workload import HERE, Workload, make_parser, print_machine, progress, run_and_report
 
@@ -93,6 +93,6 @@ def show(report: dict[str, Any], machine: dict[str, Any]) -> None:
 
 def main() -> int:
     parser = make_parser(__doc__, rounds=8)
-    parser.add_argument("--against", metavar="PYTHON", help="interpreter with the other build")
+    add_against(parser)
     parser.add_argument("--only", metavar="PATTERN", default="", help="regular expression of names")
     return run_and_report("kernels", Kernels, parser.parse_args(), show)

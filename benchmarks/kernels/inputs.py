@@ -15,6 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from engine.kernels import fields, html_tags, lines, parquet_pages, small_files, tar_headers
+from engine.kernels.bzip2_bits import find_magic
+from engine.kernels.wikitext import strip_markup
 from kernels.common import (
     Run,
     generate,
@@ -95,8 +97,6 @@ def rewrite() -> Run:
 @workload("wikitext.strip_markup")
 @cache
 def strip_wikitext() -> Run:
-    from engine.kernels.wikitext import strip_markup  # which release 0.4 lacks
-
     markup = "[[a|link]]<ref>{{cite|url=https://example.org}}</ref> {{b|''c''}}&nbsp;\n"
     return repeat(40, strip_markup, markup.join(text_lines()[:500]).encode())
 
@@ -144,8 +144,6 @@ def read_small() -> Run:
 @workload("bzip2_bits.find_magic")
 @cache
 def find_end_of_block() -> Run:
-    from engine.kernels.bzip2_bits import find_magic  # which release 0.4 lacks
-
     after_first_magic = 8 * 10
     return repeat(100, find_magic, bz2.compress(text()[:800_000]), after_first_magic)
 

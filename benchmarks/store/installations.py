@@ -1,5 +1,4 @@
-"""Helpers that start a store with any installation of engine, such as an earlier release, and
-measure the CPU time of its processes."""
+"""Helpers that start a store with any build of engine, and measure its CPU time."""
 
 from __future__ import annotations
 
@@ -13,15 +12,15 @@ from pathlib import Path
 import psutil
 
 
-def interpreters(release: str | None) -> list[str]:
-    """Return a list with this interpreter, followed by that of `--release` if it is given."""
-    return [sys.executable, release] if release else [sys.executable]
+def interpreters(against: str | None) -> list[str]:
+    """Return a list with this interpreter, followed by that of `--against` if it is given."""
+    return [sys.executable, against] if against else [sys.executable]
 
 
 @contextmanager
 def started_store(python: str, folder: Path, *flags: str, command: str = "kv") -> Iterator[str]:
     """Run `engine COMMAND up` with this interpreter, and stop the store at the end."""
-    program = [python, "-m", "engine_cmd.main", command]
+    program = [python, "-P", "-m", "engine_cmd.main", command]
     run = partial(subprocess.run, check=True, stdout=subprocess.DEVNULL)
     run([*program, "up", "--detach", "--dir", str(folder), *flags])
     try:

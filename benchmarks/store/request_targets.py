@@ -1,8 +1,7 @@
 """Benchmark of single requests, many clients, shards, failover and an idle store.
 
 One table has all figures with their targets. What is compared is measured in turns, and a ratio is
-that of the medians. `--release PYTHON` names the interpreter of an environment with an earlier
-release, whose blocking client and store are compared with those of today, turn by turn.
+that of the medians. With `--against`, the blocking clients and stores of two builds are compared.
 
 * *clients*: one blocking `Store` beside redis-py, which uses hiredis if that is installed.
 * *ttl*: puts with a ttl of a day against plain ones, each to the keys of a store of their own.
@@ -27,7 +26,7 @@ from itertools import product
 from pathlib import Path
 from statistics import median
 
-from harness.duets import release_target
+from harness.duets import add_against, cost_target
 from harness.targets import Target
 from harness.workload import add_names, make_parser, run_parts, run_workload
 
@@ -66,7 +65,7 @@ def client_loop(python: str, store: str) -> Iterator[Callable[[str, float], list
 
 
 def clients(options: Options, work: Path) -> Iterator[Target]:
-    engines = dict(zip(("ours", "release"), interpreters(options.release), strict=False))
+    engines = dict(zip(("ours", "theirs"), interpreters(options.against), strict=False))
     turns: dict[tuple[str, str], list[list[float]]] = {}
     with ExitStack() as stack:
         loops = {}
@@ -86,7 +85,7 @@ def clients(options: Options, work: Path) -> Iterator[Target]:
     cpu = {key: median([one[1] for one in taken]) for key, taken in turns.items()}
     for operation in ("put", "get"):
         sides = [[1000 * one[0] for one in turns[name, operation]] for name in engines]
-        yield release_target(f"{operation} of one `Store`", [*zip(*sides, strict=True)], "ms", None)
+        yield cost_target(f"{operation} of one `Store`", [*zip(*sides, strict=True)], "ms")
         ours, peer = cpu["ours", operation], cpu.get(("redis", operation))
         ratio = ours / peer if peer else None
         yield Target(f"its CPU time ({1e6 * ours:.0f} µs) ÷ redis-py's", ratio, None, "x")
@@ -184,6 +183,6 @@ def main() -> int:
     parser = make_parser(__doc__, rounds=5)
     add_names(parser, "--parts", PARTS)
     add = parser.add_argument
-    add("--release", metavar="PYTHON", help="interpreter that has an earlier release of engine")
+    add_against(parser)
     add("--seconds", type=float, default=1.0, help="of each turn")
     return run_parts("requests", PARTS, parser.parse_args())

@@ -1,8 +1,7 @@
 """Benchmark of the sharded store.
 
-`--release PYTHON` names the interpreter of an environment with release 0.3. Its stores get today's
-clients. *move* compares them with today's stores in duets (`harness/duets.py`), the others in
-turns.
+The stores of the build that `--against` names get this build's clients. *move* compares the builds
+in duets (`harness/duets.py`), the others in turns.
 
 * *groups*: gets and puts per second of two groups with as many shards as `engine shards up` makes,
   relative to a store that is not sharded. The load generator of `engine bench kv` has 4,000
@@ -30,7 +29,7 @@ from itertools import count, islice, product
 from pathlib import Path
 from statistics import median
 
-from harness.duets import duet, pin, release_target
+from harness.duets import add_against, cost_target, duet, pin
 from harness.targets import Target
 from harness.workload import add_names, make_parser, run_parts
 
@@ -48,7 +47,7 @@ from store.servers.base import VALUE_BYTES
 from store.servers.engine_store import LOADS, key_generator
 
 Options = argparse.Namespace
-OURS, RELEASE = range(2)
+OURS, THEIRS = range(2)
 
 
 # --- placement ------------------------------------------------------------------------------------
@@ -177,7 +176,7 @@ their first log segments in the background."""
 def groups(options: Options, work: Path) -> Iterator[Target]:
     with ExitStack() as stack:
         generators = {}
-        for side, python in enumerate(interpreters(options.release)):
+        for side, python in enumerate(interpreters(options.against)):
             stores = started_store(python, work / str(side)), sharded_store(python, work)
             for number, store in enumerate(stores, 1):
                 target = stack.enter_context(StoreTarget(stack.enter_context(store)))
@@ -197,9 +196,9 @@ def groups(options: Options, work: Path) -> Iterator[Target]:
             rate = {key: median(taken) for key, taken in rates.items()}
             text = f"{kind}s on {connections} connections: two groups ({rate[OURS, 2]:,.0f}) ÷ one"
             text += f" ({rate[OURS, 1]:,.0f} per second)"
-            if options.release:
-                one, two = rate[RELEASE, 1], rate[RELEASE, 2]
-                text += f"; release 0.3: {two:,.0f} ÷ {one:,.0f} = {two / one:.2f}"
+            if options.against:
+                one, two = rate[THEIRS, 1], rate[THEIRS, 2]
+                text += f"; other build: {two:,.0f} ÷ {one:,.0f} = {two / one:.2f}"
             yield Target(text, rate[OURS, 2] / rate[OURS, 1], goal, "x", at_least=True)
 
 
@@ -254,17 +253,17 @@ def move_cost(folder: str) -> float:
 
 
 def move(options: Options, work: Path) -> Iterator[Target]:
-    pythons, seconds = interpreters(options.release), []
+    pythons, seconds = interpreters(options.against), []
     for turn in range(options.moves):
         with ExitStack() as stack:
             stores = [
                 stack.enter_context(store_with_large_shard(one, options, work)) for one in pythons
             ]
-            if options.release:
+            if options.against:
                 pin([pid for store in stores for pid in pids_of(store)], turn)
             seconds.append(duet(move_cost, stores, turn))
     text = f"CPU time for moving a quiet shard of {options.megabytes} MB"
-    yield release_target(text, seconds, "s", 0.65)
+    yield cost_target(text, seconds, "s", in_duets=True)
 
 
 async def latencies_during_move(folder: str, keys: Sequence[str], rate: float) -> list[float]:
@@ -277,7 +276,7 @@ async def latencies_during_move(folder: str, keys: Sequence[str], rate: float) -
 
 
 def busy_move(options: Options, work: Path) -> Iterator[Target]:
-    pythons, rate = interpreters(options.release), 0.0
+    pythons, rate = interpreters(options.against), 0.0
     keys = [key for shard in range(MOVE_SHARDS) for key in keys_of(shard, 1000)]
     latencies: list[list[float]] = [[] for _ in pythons]
     for turn in range(options.moves):
@@ -287,7 +286,7 @@ def busy_move(options: Options, work: Path) -> Iterator[Target]:
                 latencies[side] += asyncio.run(latencies_during_move(folder, keys, rate))
     p99 = [1000 * sorted(one)[int(0.99 * (len(one) - 1))] for one in latencies]
     text = f"p99 of the other shards during a move, at {rate:,.0f} puts per second"
-    yield release_target(text, [p99], "ms", 1)
+    yield cost_target(text, [p99], "ms")
 
 
 PARTS = {"groups": groups, "move": move, "busy-move": busy_move, "placement": placement}
@@ -297,7 +296,7 @@ def main() -> int:
     parser = make_parser(__doc__, rounds=3)
     add_names(parser, "--parts", PARTS, default="groups,move")
     add = parser.add_argument
-    add("--release", metavar="PYTHON", help="interpreter that has release 0.3 of engine")
+    add_against(parser)
     add("--seconds", type=float, default=1.0, help="of each turn")
     add("--moves", type=int, default=1, help="of each installation, each in a new store")
     add("--megabytes", type=int, default=100, help="of the shard that moves")

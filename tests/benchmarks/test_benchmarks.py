@@ -121,12 +121,12 @@ def test_large_corpus_is_compared_with_the_gigabyte_of_its_kind(bench):
     assert outcomes(goals[-3:]) == [(1.1, True), (1.1, False), (1.2, False)]
 
 
-def test_release_is_compared_within_rounds_and_without_outliers(bench):
+def test_other_build_is_compared_within_rounds_and_without_outliers(bench):
     rounds = [(1.1, 1), (2.2, 2), (3.3, 3), (4.4, 4), (50, 5)]
-    target = bench.duets.release_target("a put", rounds, "s", 1.05)
+    target = bench.duets.cost_target("a put", rounds, "s", in_duets=True)
     assert (target.value, target.met) == (pytest.approx(1.1), False)
     assert target.text.endswith("noise ±0.0%")
-    alone = bench.duets.release_target("a put", [[1], [2], [9]], "s", 1.05)
+    alone = bench.duets.cost_target("a put", [[1], [2], [9]], "s", in_duets=True)
     assert (alone.value, alone.unit, alone.met) == (2, "s", None)
 
 

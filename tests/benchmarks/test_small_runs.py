@@ -97,11 +97,8 @@ def run_scaling(folder, *arguments):
 
 def test_scaling_checks_every_output_and_reports_the_busiest_thread(tmp_path):
     import_or_skip("duckdb", "test-extras")
-    baseline = tmp_path / "baseline"
-    baseline.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m engine_cmd.main "$@"\n')
-    baseline.chmod(0o755)
     rows = ci_or_full(["--only", "wikipedia", "bzip2", "bigrams", "small"], [])
-    ran, saved = run_scaling(tmp_path, *rows, "--baseline", str(baseline), "--many-workers", "3")
+    ran, saved = run_scaling(tmp_path, *rows, "--against", sys.executable, "--many-workers", "3")
     assert ran.code == 0, ran.err
     assert len(saved["tables"]) == (4 if rows else 7 - ("xz" in saved["missing"]))
     for table in saved["tables"]:

@@ -53,7 +53,7 @@ def test_engine_and_redis_are_measured_with_the_generator_of_the_package(results
 def test_one_command_prints_the_targets_of_requests(results_of):
     require_program("redis-server")
     parts, count = ci_or_full(("clients,idle", 7), ("clients,ttl,groups,failover,idle", 12))
-    flags = "--parts", parts, "--release", sys.executable
+    flags = "--parts", parts, "--against", sys.executable
     goals = results_of("requests", *SHORTEST, *flags)["goals"]
     assert len(goals) == count
     assert all(goal["value"] is not None for goal in goals)
@@ -62,16 +62,16 @@ def test_one_command_prints_the_targets_of_requests(results_of):
 
 @in_soak
 def test_one_command_prints_the_targets_of_shards(results_of):
-    flags = "--parts", "all", "--megabytes", "5", "--release", sys.executable
+    flags = "--parts", "all", "--megabytes", "5", "--against", sys.executable
     goals = results_of("shards", *SHORT, *flags)["goals"]
-    assert [goal["bound"] for goal in goals] == [0.8, 0.8, 0.5, 0.5, 0.65, 1, 10, 10]
+    assert [goal["bound"] for goal in goals] == [0.8, 0.8, 0.5, 0.5, 1.05, None, 10, 10]
     assert all(goal["value"] > 0 for goal in goals)
 
 
-def test_requests_and_restarts_are_measured_beside_a_release(results_of):
+def test_requests_and_restarts_are_measured_beside_another_build(results_of):
     parts, count = ci_or_full(("recovery", 2), ("requests,recovery", 12))
-    flags = "--parts", parts, "--keys", "800", "--release", sys.executable
-    goals = results_of("release", *SHORT, *flags)["goals"]
+    flags = "--parts", parts, "--keys", "800", "--against", sys.executable
+    goals = results_of("costs", *SHORT, *flags)["goals"]
     assert [goal["value"] > 0 for goal in goals] == [True] * count
 
 

@@ -3,7 +3,7 @@ a redis:// URL.
 
 For each line `OPERATION SECONDS` on stdin it sends requests one after the other for that long. It
 then prints the elapsed seconds and the CPU seconds (of all its threads) per request. It also runs
-with earlier releases of engine.
+with other builds of engine.
 """
 
 import json

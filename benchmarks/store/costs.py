@@ -1,15 +1,15 @@
-"""Benchmark of the store against an earlier release: requests, and behaviour with many keys.
+"""Benchmark of the store's CPU time for requests, and of its restarts and writes with many keys.
 
-`--release PYTHON` names the interpreter of an environment with release 0.3. Both stores are started
-by their own `engine kv up`, with default flags, and get the same load generator. Keys have 16 bytes
-and values 256. A ratio is the trimmed mean of the ratios within the rounds.
+With `--against`, each build's store is started by its own `engine kv up`, with default flags, and
+gets the same load generator. Keys have 16 bytes and values 256. A ratio is the trimmed mean of the
+ratios within the rounds.
 
 * *requests*: the stores' CPU time for the puts and gets of `run.py store`, while both run on one
   core (`harness/duets.py`). This is not throughput: a longer wait for the disk does not show.
 * *recovery*: the time from the start of a killed replica with a million keys until it answers with
   the last write. It is measured just after a snapshot, and then after further writes in each round,
   so that the rounds are spread evenly between two snapshots. The stores restart in turns.
-* *writes*: the rate of puts of 256 clients to random keys, in this release only: 2 million keys
+* *writes*: the rate of puts of 256 clients to random keys, in this build only: 2 million keys
   against 10,000. It is measured from the end of one snapshot of a replica to the end of its next.
   Each store is paused while the other is measured, so that its snapshots cost only its own time. A
   long election timeout keeps its leader during the pause.
@@ -31,7 +31,7 @@ from time import monotonic
 from typing import Any
 
 import psutil
-from harness.duets import duet, pin, release_target
+from harness.duets import add_against, cost_target, duet, pin
 from harness.targets import Target
 from harness.workload import add_names, make_parser, run_parts
 
@@ -98,7 +98,7 @@ def requests(options: Options, work: Path) -> Iterator[Target]:
     for turn in range(options.rounds):  # new processes, whose speed differs by some percent
         with ExitStack() as stack:
             stores = []
-            for side, python in enumerate(interpreters(options.release)):
+            for side, python in enumerate(interpreters(options.against)):
                 folder = work / f"{side}-{turn}"
                 generator = stack.enter_context(filled_store(python, folder, KEYS))
                 pin(pids := pids_of(str(folder)), turn)
@@ -110,7 +110,8 @@ def requests(options: Options, work: Path) -> Iterator[Target]:
                     measure = partial(request_cost, operation, clients, options.seconds)
                     costs.setdefault((operation, clients), []).append(duet(measure, stores, turn))
     for (operation, clients), rounds in costs.items():
-        yield release_target(f"CPU time of a {operation}, {clients} at a time", rounds, "µs", 1.03)
+        text = f"CPU time of a {operation}, {clients} at a time"
+        yield cost_target(text, rounds, "µs", in_duets=True)
 
 
 @contextmanager
@@ -162,7 +163,7 @@ def recovery(options: Options, work: Path) -> Iterator[Target]:
     keys, stores = options.keys, []
     step = keys * LOG_PER_SNAPSHOT // (options.rounds + 1)
     with ExitStack() as stack:
-        for side, python in enumerate(interpreters(options.release)):
+        for side, python in enumerate(interpreters(options.against)):
             folder = work / str(side)
             stack.enter_context(filled_store(python, folder, keys, "--replicas", "1"))
             stores.append((side, folder, stack.enter_context(restarts(folder))))
@@ -176,7 +177,7 @@ def recovery(options: Options, work: Path) -> Iterator[Target]:
                     else:
                         take_snapshots(folder)
                     seconds[turn][side] = restart()
-            yield release_target(f"restart with {keys:,} keys {case}", seconds, "s", 0.4)
+            yield cost_target(f"restart with {keys:,} keys {case}", seconds, "s")
 
 
 def take_snapshots(folder: Path) -> None:
@@ -226,13 +227,13 @@ def main() -> int:
     parser = make_parser(__doc__, rounds=8)
     add_names(parser, "--parts", PARTS)
     add = parser.add_argument
-    add("--release", metavar="PYTHON", help="interpreter that has release 0.3")
+    add_against(parser)
     add("--seconds", type=float, default=1.0, help="of each turn or duet")
     add("--keys", type=int, default=1_000_000, help="for recovery; twice as many for writes")
     options = parser.parse_args()
-    if not options.release:
-        print("Without --release, the part `requests` is left out.", file=sys.stderr)
+    if not options.against:
+        print("Without --against, the part `requests` is left out.", file=sys.stderr)
         options.parts = [part for part in options.parts if part != "requests"]
     if not options.parts:
-        parser.error("there is nothing to measure: give --release, or other --parts")
-    return run_parts("release", PARTS, options)
+        parser.error("there is nothing to measure: give --against, or other --parts")
+    return run_parts("costs", PARTS, options)
