@@ -15,12 +15,7 @@ from support import CACHE, IN_CI, run
 
 ROOT = Path(__file__).parents[2]
 PREVIOUS, PREVIOUS_COMMIT = "0.5", "38229807"
-RELEASES = {"0.1": "e89d710", "0.2": "bbe4c5b", "0.3": "7ed29e8f", "0.4": "7e1d25fd"}
 SETUP = Path(__file__).with_name("build_kernels.py")
-
-
-def commit_of(version: str) -> str:
-    return RELEASES[version]
 
 
 def previous_commit() -> str:

@@ -236,9 +236,9 @@ SUITES = {
         "upgrades from the previous release; needs the history", "releases/", "redis jobs"
     ),
     "manuals": Suite(
-        "the examples of all released manuals, with today's code; needs the history",
+        "the examples of the previous release's manual, with today's code; needs the history",
         "releases/manuals/",
-        "bench jobs labs redis simulations spark",
+        ALL,
     ),
     "exhaustive": Suite(
         "kernels, parsers and logs with every code point, cut or flipped bit",

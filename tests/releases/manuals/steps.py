@@ -1,41 +1,33 @@
-"""The code blocks of released manuals, read from git, and the ways to run one.
+"""The code blocks of the previous release's manual, read from git, and the ways to run one.
 
-A page is named by its release and its path, as in "0.2 docs/store", and a block by its number on
-the page, from 0. All commands run in the working directory. Their stderr is not compared.
+A page is named by its path, as in "docs/store/using", and a block by its number on the page, from
+0. All commands run in the working directory. Their stderr is not compared.
 """
 
 from __future__ import annotations
 
-import subprocess
+import re
 from dataclasses import KW_ONLY, dataclass
 from functools import cache
 from pathlib import Path
 
 from documented_examples import all_match, blocks_in, commands_in, matches
-from releases.builds import ROOT, commit_of
+from releases.builds import ROOT, previous_commit, previous_text
 from support import run
 
 END_JOBS = "trap 'kill $(jobs -p) 2> /dev/null || true; wait' EXIT"
 
 
+def pages() -> list[str]:
+    """Return the pages, except the two references, whose blocks are signatures and usages."""
+    paths = run(["git", "ls-tree", "-r", "--name-only", previous_commit()], cwd=ROOT).out
+    return re.findall(r"(?m)^(README|SECURITY|docs/(?!api|commands).*)\.md$", paths)
+
+
 @cache
-def manual_of(version: str) -> dict[str, list[tuple[str, str]]]:
-    """Return the language and the text of each block, by page."""
-
-    def git(*arguments: str) -> str:
-        return subprocess.check_output(["git", *arguments], cwd=ROOT, encoding="utf-8")
-
-    commit = commit_of(version)
-    paths = git("ls-tree", "-r", "--name-only", commit, "README.md", "docs").splitlines()
-    return {
-        f"{version} {path.removesuffix('.md')}": blocks_in(git("show", f"{commit}:{path}"))
-        for path in paths
-        if path.endswith(".md")
-    }
-
-
 def blocks_of_page(page: str) -> list[tuple[str, str]]:
-    return manual_of(page.split()[0])[page]
+    """Return the language and the text of each block."""
+    return blocks_in(previous_text(f"{page}.md"))
 
 
 def output_of(script: str, code: int = 0) -> list[str]:
@@ -83,8 +75,7 @@ class Step:
             assert text != original, f"needless edit: {self.edit.reason}"
         return text
 
-    def run(self, page: str) -> int:
-        """Return the number of outputs that were compared."""
+    def run(self, page: str) -> None:
         raise NotImplementedError
 
 
@@ -94,10 +85,9 @@ class File(Step):
 
     name: str = "examples.py"
 
-    def run(self, page: str) -> int:
+    def run(self, page: str) -> None:
         with open(self.name, "a") as file:
             file.write(self.text(page))
-        return 0
 
 
 @dataclass
@@ -107,12 +97,11 @@ class Session(Step):
     code: int = 0
     is_excerpt: bool = False
 
-    def run(self, page: str) -> int:
+    def run(self, page: str) -> None:
         *first, last = commands_in(self.text(page))
         for command, shown in first:
             check(command, shown)
         check(*last, self.code, is_excerpt=self.is_excerpt)
-        return len(first) + 1
 
 
 @dataclass
@@ -121,9 +110,8 @@ class Script(Step):
 
     shown: str
 
-    def run(self, page: str) -> int:
+    def run(self, page: str) -> None:
         check(self.text(page), self.shown)
-        return 1
 
 
 @dataclass
@@ -132,10 +120,9 @@ class Program(Step):
 
     shown: str
 
-    def run(self, page: str) -> int:
+    def run(self, page: str) -> None:
         Path("program.py").write_text(self.text(page))
         check("python program.py", self.shown)
-        return 1
 
 
 @dataclass
@@ -145,14 +132,15 @@ class Command:
     script: str
     shown: str | None = None
 
-    def run(self, page: str) -> int:
+    def run(self, page: str) -> None:
         if self.shown is None:
             output_of(self.script)
-            return 0
-        check(self.script, self.shown)
-        return 1
+        else:
+            check(self.script, self.shown)
 
 
-def jobs(files: str, sessions: str) -> list[Step]:
-    """Return the steps for the numbers of the blocks of `examples.py`, and of the sessions."""
-    return [*(File(int(n)) for n in files.split()), *(Session(int(n)) for n in sessions.split())]
+def whole_page(page: str) -> list[Step]:
+    """Return the steps for the blocks that `run_page` runs: those in Python, then the sessions."""
+    blocks = [*enumerate(blocks_of_page(page))]
+    files = [File(number) for number, (language, _) in blocks if language == "python"]
+    return [*files, *(Session(n) for n, (kind, text) in blocks if not kind and text[:2] == "$ ")]
