@@ -2,7 +2,7 @@
 
 A resumed job must be the same job as before, or its output would be a mixture. So the journal
 records everything on which the output depends. Besides the job's name and options, that is the dict
-`JobPlanned.extra`: engine's version, the rule for words, the names of the inputs, the hash seed,
+`JobPlanned.extra`: engine's release, the rule for words, the names of the inputs, the hash seed,
 and checksums of the job's variables, source files, inputs and splits.
 """
 
@@ -20,18 +20,14 @@ from engine.kernels.checksum import crc32c
 from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.apps.text_job import text_option
 from engine.mapreduce.apps.wordcount import lemmas_of, stop_words_of
-from engine.mapreduce.handover import FIXED_SEED, Handover
+from engine.mapreduce.handover import Handover
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.records.record_formats import EXTRACTED
-from engine.mapreduce.job import (
-    shipped_paths,
-    takes_batches,
-)
-from engine.mapreduce.loading.job_loader import (
-    absolute_job_name,
-)
+from engine.mapreduce.job import shipped_paths
+from engine.mapreduce.loading.job_loader import absolute_job_name
 from engine.mapreduce.manifest import letters_table
-from engine.mapreduce.messages import InputsNoted, JobPlanned, RunAccepted
+from engine.mapreduce.messages import JobPlanned, RunAccepted
+from engine.mapreduce.other_releases import RELEASE, own_release
 from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.mapreduce.request import Request
 from engine.record import Record
@@ -42,12 +38,9 @@ if TYPE_CHECKING:
     from engine.mapreduce.job import Job
 
 
-KEPT = ("given", "ranges")
-"""Journal entries that a resumed job keeps if it must start over because its inputs are now cut
-into other splits: the names of the inputs, and the key ranges of the output files."""
 EXTRACTION = "extraction"
-"""Name of the fingerprint's entry for the version of the code that extracts text from PDF, HTML and
-other documents. Only jobs that extract text have it."""
+"""Name of the fingerprint's entry for the packages that extract text from documents. Only jobs that
+extract text have it."""
 
 
 def stop_words_text(job: Job) -> str:
@@ -107,16 +100,15 @@ def job_fingerprint(
 ) -> dict[str, str]:
     """Return the properties, besides the job's name and options, that are compared when it is
     resumed."""
-    from engine import __version__
-
-    extra = [("engine", __version__), ("letters", letters_table(job))]
+    extra = [(RELEASE, own_release()), ("letters", letters_table(job))]
     if request.app not in BUILT_IN:
         from engine.mapreduce.loading.job_sources import is_built_in, source_checksums
 
         module = sys.modules[type(job).__module__]
-        extra += source_checksums(module)
-        if not job.native and not is_built_in(module):
-            extra.append(("seed", handover.hash_seed))
+        if not is_built_in(module):
+            extra += source_checksums(module)
+            if not job.native:
+                extra.append(("seed", handover.hash_seed))
     if handover.variables is not None:
         extra.append(("variables", json_text(dict(handover.variables))))
     if job.shipped_files:
@@ -132,9 +124,9 @@ def job_fingerprint(
 
         extra.append(("stemmer", stemmer_name(str(stem).lower())))
     if job.records == EXTRACTED or text_option(job, "extract"):
-        from engine.mapreduce.inputs.extraction.kinds import extraction_version
+        from engine.mapreduce.inputs.extraction.kinds import extraction_variant
 
-        extra.append((EXTRACTION, extraction_version()))
+        extra.append((EXTRACTION, extraction_variant()))
     extra.append(("output", " ".join(output_format)))
     extra.append(("manifest", request.manifest))
     encoding = request.encoding
@@ -145,20 +137,10 @@ def job_fingerprint(
     return dict(extra) | {"encoding": encoding}
 
 
-def check_fingerprint(app: str, job: Job, journaled: dict[str, str], now: dict[str, str]) -> None:
-    """Raise RefusedError if the job has changed since it wrote the fingerprint `journaled`.
-
-    Only the entries that `journaled` has are compared, since earlier releases wrote fewer. The job
-    may be resumed by another release of engine: file formats have versions of their own, and a
-    built-in job is defined by its options and its rule for words.
-    """
-    from engine.mapreduce.loading.job_sources import is_built_in
-
-    journaled = {"output": " ".join(OutputFormat())} | journaled
-    ignored = {"engine", "inputs", "workers", "splits", *KEPT}
-    ignored |= {"seed", "variables", "sides", "hash", "state", EXTRACTION}  # in `compare_work`
-    if app in BUILT_IN or is_built_in(sys.modules[type(job).__module__]):
-        ignored |= {"source", "modules"}
+def check_fingerprint(app: str, journaled: dict[str, str], now: dict[str, str]) -> None:
+    """Raise RefusedError if the job has changed since it wrote the fingerprint `journaled`."""
+    ignored = {"inputs", "workers", "splits", "given", "ranges"}  # the planner adds these later
+    ignored |= {"seed", "variables", "sides", EXTRACTION}  # in `compare_work`
     for name in sorted(journaled.keys() - ignored):
         if journaled[name] != now.get(name):
             reason = _CHANGE_REASONS.get(name, "")
@@ -186,9 +168,7 @@ class Comparison(Record):
     warnings: tuple[str, ...] = ()
 
 
-def compare_work(
-    job: Job, records: Sequence[Any], now: dict[str, str], inputs: InputList
-) -> Comparison:
+def compare_work(job: Job, records: Sequence[Any], now: dict[str, str]) -> Comparison:
     """Decide whether a resumed job can reuse the map output that is recorded in its journal.
 
     It can if it would write the same files again. `records` is the journal, and `now` is the job's
@@ -198,15 +178,12 @@ def compare_work(
         return Comparison(is_usable=True)
     journaled = dict(records[0].extra)
     has_work = any(isinstance(record, RunAccepted) for record in records)
-    has_other_seed = "seed" in now and _seed_of(journaled) != now["seed"]
+    has_other_seed = journaled.get("seed") != now.get("seed")
     reason = _reason_to_start_over(job, journaled, now)
     if has_other_seed and not reason and calls_hash(type(job)):
         reason = HASH_SEED_REASON
-    has_other_extraction = journaled.get(EXTRACTION) != now.get(EXTRACTION)
-    if has_other_extraction and has_work and not reason and _has_documents(records, inputs):
-        reason = "another release or other packages extracted its documents differently"
     if not has_work:
-        return Comparison(is_usable=not (reason or has_other_seed or has_other_extraction))
+        return Comparison(is_usable=not (reason or has_other_seed))
     if reason:
         print_notice(f"the job starts over, since {reason}.")
         return Comparison(is_usable=False)
@@ -216,42 +193,19 @@ def compare_work(
 
 
 def _reason_to_start_over(job: Job, journaled: dict[str, str], now: dict[str, str]) -> str:
-    if journaled.get("engine", "").startswith("0.3.") and _is_read_otherwise_than_in_0_3(job):
-        return "release 0.3 read its input differently"
+    if journaled.get(EXTRACTION) != now.get(EXTRACTION):
+        return "other packages were installed to extract its documents"
+    if journaled["splits"] != now["splits"]:
+        return "its inputs were cut into other splits"
     if job.native:
         return ""
     if journaled.get("sides") != now.get("sides"):
         return "the sides of its join have changed"
-    if journaled.get("hash") == "random" or ("state" in journaled and "variables" in now):
-        return "the variables of a job that an earlier release has begun cannot be compared"
     if "variables" in journaled and "variables" in now:
         return changed_variables(_variables_of(journaled), _variables_of(now))
     if "variables" in journaled:
         return "a program has begun it, which may have set its variables"
     return ""
-
-
-def _is_read_otherwise_than_in_0_3(job: Job) -> bool:
-    return bool(
-        text_option(job, "field") or text_option(job, "strip_gutenberg") or takes_batches(job)
-    )
-
-
-def _has_documents(records: Sequence[Any], inputs: InputList) -> bool:
-    from engine.mapreduce.inputs.document_counts import document_counts
-    from engine.mapreduce.inputs.extraction.kinds import depends_on_extraction
-
-    notes = (note for one in records if isinstance(one, InputsNoted) for note in one.notes)
-    return depends_on_extraction(document_counts(notes), inputs)
-
-
-def _seed_of(journaled: dict[str, str]) -> str:
-    """Return the hash seed with which the job in a journal was run.
-
-    Journals of releases 0.2 to 0.4 may have the entry "hash" instead of "seed"; their jobs ran with
-    the fixed seed. Release 0.1 fixed no seed, so for its journals the result is "unknown".
-    """
-    return journaled.get("seed", FIXED_SEED if "hash" in journaled else "unknown")
 
 
 def calls_hash(cls: type[Job]) -> bool:

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from engine.errors import RefusedError
-from engine.mapreduce.inputs.input_list import InputList
-from engine.mapreduce.inputs.listing import find_inputs, is_excluded, selection_for
-from engine.mapreduce.inputs.remote.url_names import released_path
+from engine.mapreduce.inputs.listing import find_inputs, selection_for
+from engine.mapreduce.inputs.remote.url_names import is_http
 from engine.mapreduce.job import Job, Pipeline
 from engine.mapreduce.loading.job_loader import absolute_job_name, find_job_class
 from engine.mapreduce.loading.step_classes import step_classes
@@ -54,19 +53,8 @@ def check_same_job(request: Request, out: str, manifest: dict[str, Any]) -> None
 
 def _has_same_inputs(request: Request, manifest: dict[str, Any]) -> bool:
     found, recorded = find_inputs(request.inputs, selection_for(request)), manifest["inputs"]
-    # Release 0.2 wrote this version too. It recorded no queries, and left escapes in URLs.
-    if manifest.get("engine") == "0.1.0":
-        today, found = found, InputList()
-        found.extend(entry._replace(path=released_path(entry)) for entry in today)
+    # The manifests of releases 0.1 and 0.2 have this version, and lack the queries of URLs.
+    if manifest["engine"] == "0.1.0" and any(is_http(entry.path) for entry in found):
+        return False
     entries = input_entries(found)
-    if isinstance(recorded, str):
-        return recorded == inputs_digest(entries)
-    inputs = list(entries)
-    paths = {entry["path"] for entry in inputs}
-
-    def read_today(path: str) -> bool:
-        """Return whether this release would read the file. Release 0.1 also read some hidden
-        files."""
-        return path in paths or not is_excluded(path, request.inputs)
-
-    return inputs == [entry for entry in recorded if read_today(entry["path"])]
+    return bool(recorded == (inputs_digest(entries) if isinstance(recorded, str) else [*entries]))

@@ -37,7 +37,7 @@ def describe_output(
         "options": dict(request.options),
         "partitions": request.reducers,
         "letters": letters_table(job),
-        **{name: value for name, value in totals if name not in ("tasks", "malformed", "notes")},
+        **{name: value for name, value in totals if name not in ("tasks", "notes")},
         **({"sorted": True} if job.total_order is True else {}),
         **({"output": form._asdict()} if form != OutputFormat() else {}),
         **({"manifest": request.manifest} if request.manifest else {}),

@@ -39,8 +39,6 @@ class Counters(Record):
     """Number of words for the compiled word count. For any other job, the number of records read,
     such as lines or files."""
     skipped: int = 0
-    malformed: int = 0
-    """Number of reads that found malformed text. It only matters whether this is above 0."""
     input_bytes: int = 0
     """Size of the input as it is stored. The field `bytes` is its size after decompression and
     decoding."""
@@ -409,9 +407,7 @@ class JobPlanned(Record):
     partitions: int
     scratch: str
     splits: tuple[tuple[str, int, int, tuple[int, int, int]], ...]
-    """In journals of releases 0.1 and 0.2: (path, start, end, identity) of each split. Later
-    releases leave this empty. They cut the splits again on resume, and compare checksums in
-    `extra`."""
+    """Always empty: a resumed job cuts its splits again, and compares a checksum in `extra`."""
     extra: tuple[tuple[str, str], ...]
     """The job's fingerprint: further (name, value) pairs that a resume compares, such as checksums
     of its code and its inputs."""
@@ -488,7 +484,7 @@ class KeysSkipped(Record):
     failed for them.
 
     It is written just before the `OutputAccepted` of that path, in the same write, and has no
-    effect without that record. Journals of releases that could not skip keys have no such record.
+    effect without that record.
     """
 
     partition: int

@@ -17,7 +17,7 @@ from typing import Any
 
 from engine.errors import ConnectionFailed, EngineError, JobFailed, RefusedError, UsageError
 from engine.mapreduce.earlier_steps import EarlierSteps, StepRun, earlier_text
-from engine.mapreduce.finished_output import check_same_job, finished_summary
+from engine.mapreduce.finished_output import finished_summary
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.listing import find_inputs, selection_for
 from engine.mapreduce.job import Job, Loop, Pipeline
@@ -155,10 +155,8 @@ class _PipelineRun:
         manifest = self._folder.finished(out) if step.resume and not is_last else None
         if not is_last:
             step = step._replace(out=out, output_format="pairs", compress="", manifest="")
-        if manifest and number == 1 and self._records.is_released:
-            check_same_job(step, out, manifest)
         inputs = self._inputs_digest(index)
-        is_valid = self._records.begin(number, index, inputs, is_finished=bool(manifest))
+        is_valid = self._records.begin(number, index, inputs, manifest)
         if manifest and not is_valid:
             manifest = None
             if not self._has_run:
@@ -167,10 +165,10 @@ class _PipelineRun:
             self._check_pairs()
         self._has_run |= manifest is None
         if is_last:
-            if step.resume and not (
-                is_valid and self._folder.has_begun(absolute_job_name(step.app))
-            ):
-                step = step._replace(resume=False, force=True)  # an older output may be there
+            continues = is_valid and self._folder.has_begun(absolute_job_name(step.app))
+            if step.resume and not continues and not self._folder.starts_over(step.out):
+                # An older output may be there.
+                step = step._replace(resume=False, force=True, starts_over=True)
             self._summaries.append(self._run_job(step))
             return
         summary = self._run_job(step) if manifest is None else finished_summary(out, manifest)

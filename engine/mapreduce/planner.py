@@ -16,7 +16,6 @@ from engine.mapreduce.apps.text_job import text_option
 from engine.mapreduce.apps.wordcount import check_lemmas_fit, lemmas_of
 from engine.mapreduce.fingerprint import (
     EXTRACTION,
-    KEPT,
     check_fingerprint,
     check_same_request,
     checksum,
@@ -44,6 +43,7 @@ from engine.mapreduce.loading.job_loader import (
 )
 from engine.mapreduce.manifest import describe_output
 from engine.mapreduce.messages import JobConfig, JobPlanned, Publish
+from engine.mapreduce.other_releases import OTHER_RELEASE, own_journal
 from engine.mapreduce.outputs.output_committer import SCRATCH_PREFIX, OutputDirectory
 from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.mapreduce.request import (
@@ -56,6 +56,7 @@ from engine.mapreduce.request import (
 from engine.mapreduce.scheduling.scheduler_types import RecoveredJob
 from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, Any
+from engine.terminal import print_notice
 
 if TYPE_CHECKING:
     from engine.mapreduce.inputs.input_files import InputFile
@@ -83,7 +84,7 @@ class Plan(Record):
     """One tuple for each split, with the fields of a `messages.Split`."""
     options: tuple[tuple[str, str], ...]
     """The options that workers get. Besides the user's, there are internal ones for selecting input
-    files, and for a resumed job those that keep the rules of the release that began it."""
+    files."""
     warnings: tuple[str, ...] = ()
     """Warnings for a resumed job that its earlier work may have been done under other conditions,
     such as another hash seed."""
@@ -200,19 +201,17 @@ def make_plan(
     workers: int,
     handover: Handover | None = None,
     *,
-    kept: tuple[tuple[str, str], ...] = (),
     reader: PlanReader | None = None,
 ) -> Plan:
     """Load the job, list its inputs and cut them into splits.
 
     With `resume`, the result is compared with the journal of the killed job. If that job's work
-    cannot be used, its files are deleted, and the plan is that of a new job. Such a new job takes
-    over the journal entries in `kept`, because its output depends on them.
+    cannot be used, its files are deleted, and the plan is that of a new job.
 
     `handover` says how the workers get the job. Without it, the job runs in this process.
     """
     handover = handover or keep_here(request)
-    planner = _Planner(request, output, resume, workers, handover, kept, reader or PlanReader())
+    planner = _Planner(request, output, resume, workers, handover, reader or PlanReader())
     return planner.plan()
 
 
@@ -226,17 +225,19 @@ class _Planner:
         resume: bool,
         workers: int,
         handover: Handover,
-        kept: tuple[tuple[str, str], ...],
         reader: PlanReader,
     ) -> None:
         self._request, self._output, self._resume, self._workers = request, output, resume, workers
-        self._handover, self._kept, self._reader = handover, kept, reader
+        self._handover, self._reader = handover, reader
         self._app = absolute_job_name(request.app)
         self._selection = selection_for(request)
         self._inputs = find_inputs(request.inputs, self._selection)
         check_outside_output(self._inputs, output.path, request.out)
-        self._records = output.read_journal() if resume else ()
-        """The journal of the killed job, beginning with its `JobPlanned`; empty for a new job."""
+        records = own_journal(output) if resume else ()
+        self._is_of_other_release = records is None
+        self._records = records or ()
+        """The journal of the killed job, beginning with its `JobPlanned`. It is empty for a new
+        job, and if another release has written it."""
         self._journaled = dict(self._records[0].extra) if self._records else {}
         """The properties that the killed job has written to its journal so that a resume can
         compare them, such as checksums of its code and inputs; empty for a new job."""
@@ -252,22 +253,22 @@ class _Planner:
         job, options = self._create_job()
         self._take_fingerprint(job)
         if self._records:
-            check_fingerprint(self._app, job, self._journaled, self._fingerprint)
+            check_fingerprint(self._app, self._journaled, self._fingerprint)
         elif self._resume:
-            self._output.reset_job()
+            self._check_saved_inputs(job)
         if self._inputs.has_streams:
             self._save_pipes(job)
         documents = self._inspect_inputs(job)
-        has_begun = bool(self._records or self._kept)
-        names = _display_names(job, self._inputs, self._journaled or dict(self._kept), has_begun)
+        names = _display_names(job, self._inputs, self._journaled)
         draft = self._draft(job, options)
-        if self._has_old_journal():
-            splits = self._splits_of_old_journal(documents, names)
-        else:
-            splits = self._cut_splits(draft, documents, names)
-        comparison = compare_work(job, self._records, self._fingerprint, self._inputs)
-        if splits is None or not comparison.is_usable:
-            return self._start_over(has_other_splits=splits is None)
+        if self._resume and not self._records:  # only now, so that a refusal changes nothing
+            if self._is_of_other_release:
+                print_notice(f"the job starts over, since {OTHER_RELEASE}.")
+            self._output.reset_job()
+        splits = self._cut_splits(draft, documents, names)
+        comparison = compare_work(job, self._records, self._fingerprint)
+        if not comparison.is_usable:
+            return self._start_over()
         _save_for_workers(draft, self._output)
         plan = draft._replace(
             planned=self._records[0] if self._records else self._first_record(draft, names),
@@ -279,25 +280,10 @@ class _Planner:
             return _with_room_for_decoders(plan)
         return plan
 
-    def _has_old_journal(self) -> bool:
-        """Return whether the job that is resumed was begun by release 0.1 or 0.2."""
-        return bool(self._records) and "splits" not in self._journaled
-
     def _create_job(self) -> tuple[Job, tuple[tuple[str, str], ...]]:
-        """Create the job and check it. Return it with the options that its workers will get.
-
-        If release 0.1 has begun the job, it keeps that release's rule for words, and also reads the
-        hidden files that 0.1 took as inputs.
-        """
+        """Create the job and check it. Return it with the options that its workers will get."""
         request, selection = self._request, self._selection._replace(input_count=len(self._inputs))
         options = request.options + selection.options_for_workers()
-        if self._has_old_journal():
-            from engine.mapreduce.inputs import released_journals
-
-            if released_journals.is_from_e89d710(self._records[0]):
-                released_journals.add_hidden_files(self._inputs, self._records[0], request.inputs)
-                if self._class.options.get("words") == "marks":
-                    options = (("words", "letters"), *options)  # the only rule at that time
         return _create_checked_job(self._class, self._app, options, request), options
 
     def _take_fingerprint(self, job: Job) -> None:
@@ -309,14 +295,21 @@ class _Planner:
         if self._selection.has_two_passes:
             self._fingerprint[_TWO_PASSES] = "yes"
 
+    def _check_saved_inputs(self, job: Job) -> None:
+        """Raise RefusedError if starting over would lose an input that the killed job has saved."""
+        if os.path.isdir(folder := self._output.inputs_path):
+            from engine.mapreduce.inputs.spooling import check_saved_inputs
+
+            check_saved_inputs(self._inputs, job, folder, self._output.path)
+
     def _save_pipes(self, job: Job) -> None:
         """Copy the inputs that can be read only once, such as pipes, into the job's folder."""
         from engine.mapreduce.inputs.spooling import spool_streams
 
         self._reader.before_spooling(self._inputs)
-        folder = os.path.join(self._output.job_path, "inputs")
+        resume = self._request.resume or self._request.starts_over
         self._inputs = spool_streams(
-            self._inputs, job, folder, planned=bool(self._records), resume=self._request.resume
+            self._inputs, job, self._output.inputs_path, planned=bool(self._records), resume=resume
         )
 
     def _inspect_inputs(self, job: Job) -> DocumentReader:
@@ -350,64 +343,35 @@ class _Planner:
             request, job, self._inputs, planned, recovered, memory, self._handover, (), options
         )
 
-    def _cut_splits(
-        self, draft: Plan, documents: DocumentReader, names: DisplayNames
-    ) -> Sequence[tuple[Any, ...]] | None:
-        """Cut the inputs into splits. Return None if the killed job had cut them differently."""
+    def _cut_splits(self, draft: Plan, documents: DocumentReader, names: DisplayNames) -> Splits:
+        """Cut the inputs into splits, and record them for the comparison on resume."""
         fingerprint, journaled = self._fingerprint, self._journaled
         if self._records:
             has_same_inputs = journaled["inputs"] == fingerprint["inputs"]
             check_same_request(self._request, self._records[0], has_same_inputs)
         cutter, workers = self._reader.cutter(draft, documents), int(fingerprint["workers"])
         splits = Splits(self._inputs, split_bytes_of(draft.job), workers, cutter, names.name_of)
-        fingerprint["splits"] = _splits_checksum(splits, fingerprint.get(EXTRACTION, ""))
-        if self._records and journaled["splits"] != fingerprint["splits"]:
-            return None
+        fingerprint["splits"] = checksum(splits.shape().encode())
         return splits
 
-    def _splits_of_old_journal(
-        self, documents: DocumentReader, names: DisplayNames
-    ) -> Sequence[tuple[Any, ...]] | None:
-        """Return the splits that a journal of release 0.1 or 0.2 lists. Return None if they cannot
-        be used, so that the job must start over."""
-        from engine.mapreduce.inputs import released_journals
-
-        planned = self._records[0]
-        has_same_inputs = released_journals.has_same_inputs(planned, self._inputs, documents)
-        check_same_request(self._request, planned, has_same_inputs)
-        return released_journals.ranges_of(planned, self._inputs, documents, names.name_of)
-
-    def _start_over(self, *, has_other_splits: bool) -> Plan:
+    def _start_over(self) -> Plan:
         """Delete the work of the killed job, and plan the job again as a new one."""
         output, handover, reader = self._output, self._handover, self._reader
         output.reset_job()
-        kept: tuple[tuple[str, str], ...] = ()
-        if has_other_splits:
-            kept = tuple(item for item in self._journaled.items() if item[0] in KEPT)
         request = self._request._replace(job=self._class, selection=self._selection)
-        return make_plan(request, output, False, self._workers, handover, kept=kept, reader=reader)
+        return make_plan(request, output, False, self._workers, handover, reader=reader)
 
     def _first_record(self, draft: Plan, names: DisplayNames) -> JobPlanned:
-        """Return the first journal record of a new job. If the job has `total_order` and no key
-        ranges yet, this samples its keys, since the record holds the ranges."""
+        """Return the first journal record of a new job. If the job has `total_order`, this
+        samples its keys, since the record holds the ranges."""
         fingerprint = self._fingerprint
         if names.has_names:
             fingerprint["given"] = json_text(names.roots())
-        fingerprint.update(self._kept)
-        if draft.job.total_order is True and "ranges" not in fingerprint:
+        if draft.job.total_order is True:
             fingerprint["ranges"] = _plan_ranges(draft, self._output, self._reader, names)
         number = int.from_bytes(os.urandom(8), "little")
         scratch = _scratch_path(self._request, self._output, number)
         return draft.planned._replace(job=number, scratch=scratch, extra=tuple(fingerprint.items()))
-
-
-def _splits_checksum(splits: Splits, extraction_version: str) -> str:
-    """Return a checksum of how the inputs were cut into splits.
-
-    If an input is a stream, such as an archive, it also covers the version of text extraction. A
-    stream may hold documents, and its chunks then depend on their extracted text.
-    """
-    return checksum((splits.shape() + (extraction_version if splits.streams else "")).encode())
 
 
 def _with_room_for_decoders(plan: Plan) -> Plan:
@@ -426,7 +390,7 @@ def plan_for_this_process(plan: Plan, output: OutputDirectory) -> Plan:
     extra = dict(plan.planned.extra)
     if "seed" in extra:
         extra["seed"] = own_hash_seed()
-    comparison = compare_work(plan.job, records, extra, plan.inputs)
+    comparison = compare_work(plan.job, records, extra)
     plan = plan._replace(handover=Handover(own_hash_seed()), warnings=comparison.warnings)
     if comparison.is_usable:
         return plan._replace(recovered=RecoveredJob(records[1:], resumed=True))
@@ -474,19 +438,18 @@ def _create_checked_job(
     return job
 
 
-def _display_names(job: Job, inputs: InputList, extra: dict[str, str], began: bool) -> DisplayNames:
+def _display_names(job: Job, inputs: InputList, extra: dict[str, str]) -> DisplayNames:
     """Return the names under which the inputs appear in outputs and messages.
 
     A resumed job takes them from `extra`, the entries of its journal, since the command that
-    resumes it may name the same inputs from another directory. If the job `began` earlier and its
-    journal has no such names, base names are used.
+    resumes it may name the same inputs from another directory.
     """
     by = text_option(job, "by")
     if "given" in extra:
         import json
 
         return DisplayNames(inputs, json.loads(extra["given"]), always=by == "folder")
-    is_nameless = began or (job.native and by != "document")
+    is_nameless = job.native and by != "document"
     return DisplayNames(() if is_nameless else inputs, inputs.roots, always=by == "folder")
 
 

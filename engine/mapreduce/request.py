@@ -116,6 +116,9 @@ class Request(Record):
     files."""
     can_resume: bool = True
     """False if the output is temporary, so that the job will never be resumed."""
+    starts_over: bool = False
+    """True if the user has asked to resume a pipeline or a count, and this job of it runs with
+    `force` instead. As with `resume`, an empty standard input is then refused."""
 
     @property
     def is_on_spark(self) -> bool:

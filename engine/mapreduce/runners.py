@@ -188,10 +188,9 @@ def _open_journal(plan: Plan, output: OutputDirectory) -> Iterator[Journal]:
     interrupted.
     """
     scratch = plan.planned.scratch
-    if plan.recovered.resumed:
-        journal, _ = Journal.open(output.journal_path)
-    else:
-        journal = Journal.create(output.journal_path)
+    path = output.journal_path
+    journal = Journal.open(path)[0] if os.path.exists(path) else Journal.create(path)
+    if not plan.recovered.resumed:
         journal.append([plan.planned])
         journal.sync()
         output.sync_path()
@@ -252,7 +251,7 @@ def _summary_of(
     """Return the summary of a successful job; `peak` is the largest memory of a worker."""
     counters = dict(result.counters)
     attempts = {name: counters.get(name, 0) for name in ATTEMPT_OUTCOMES}
-    warnings = (*plan.inputs.warnings(), *input_warnings(result.notes, counters["malformed"] > 0))
+    warnings = (*plan.inputs.warnings(), *input_warnings(result.notes))
     input_notes = (*plan.inputs.notes, *result.notes)
     warnings += tuple(skip_warnings(input_notes))
     if notes := counters.get("notes"):

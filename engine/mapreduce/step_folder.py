@@ -7,7 +7,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Protocol
 
-from engine.errors import JobFailed, RefusedError
+from engine.errors import DamagedData, JobFailed, RefusedError
+from engine.mapreduce.other_releases import is_own_output, own_journal
 from engine.mapreduce.outputs.output_committer import (
     STEPS,
     OutputDirectory,
@@ -48,7 +49,11 @@ class StepFolder(Protocol):
 
     def has_begun(self, app: str) -> bool:
         """Return whether the pipeline's last step, whose name is `app`, has begun to write the
-        final output."""
+        final output. An output that another release has finished does not count."""
+
+    def starts_over(self, out: str) -> bool:
+        """Return whether `out` holds a killed job that starts over by itself when it is resumed.
+        Its folder must then be kept, since it may hold saved inputs."""
 
     def delete(self, paths: Iterable[str]) -> None:
         """Delete files and folders of steps, if they exist."""
@@ -60,6 +65,11 @@ class StepFolder(Protocol):
         """Release the folder at the end of a pipeline, and delete it unless `keep` is set or the
         pipeline can still be resumed. `error` is the exception that has ended the pipeline, if any.
         """
+
+
+def is_output_of(manifest: dict[str, Any] | None, app: str) -> bool:
+    """Return whether this release has written a manifest for the job with the name `app`."""
+    return manifest is not None and manifest["app"] == app and is_own_output(manifest)
 
 
 class LocalStepFolder:
@@ -107,8 +117,14 @@ class LocalStepFolder:
         return None if os.path.exists(OutputDirectory(out).journal_path) else read_manifest(out)
 
     def has_begun(self, app: str) -> bool:
-        manifest = read_manifest(self._output.path) or {}
-        return os.path.exists(self._output.journal_path) or manifest.get("app") == app
+        is_finished = is_output_of(read_manifest(self._output.path), app)
+        return is_finished or os.path.exists(self._output.journal_path)
+
+    def starts_over(self, out: str) -> bool:
+        output = OutputDirectory(out)
+        with suppress(DamagedData):
+            return output.has_job() and not own_journal(output)
+        return False
 
     def delete(self, paths: Iterable[str]) -> None:
         for path in paths:

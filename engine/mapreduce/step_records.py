@@ -3,7 +3,7 @@ knows which finished steps it can reuse.
 
 ::
 
-    .steps/definition    the name of the pipeline; up to release 0.3, its code and inputs
+    .steps/definition    the name of the pipeline, and the release of engine that runs it
     .steps/N.digest      of the Nth job: its digest, a random word, and a checksum of all sources
     .steps/N.program     JSON of the hash seed and the digests of the variables of that job
     .steps/failed        exists if the pipeline has ended with an error
@@ -18,6 +18,8 @@ import json
 import os
 import sys
 from hashlib import sha256
+from itertools import count
+from typing import Any
 
 from engine.errors import RefusedError
 from engine.mapreduce.fingerprint import (
@@ -28,13 +30,14 @@ from engine.mapreduce.fingerprint import (
     doubts_about,
 )
 from engine.mapreduce.handover import FIXED_SEED, digest_variables, needs_fixed_seed, own_hash_seed
-from engine.mapreduce.inputs.input_files import is_local
+from engine.mapreduce.inputs.input_files import STDIN
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.remote.url_names import is_http
-from engine.mapreduce.job import Job, Pipeline, shipped_paths
+from engine.mapreduce.job import Job, Pipeline
 from engine.mapreduce.loading.job_loader import absolute_job_name
-from engine.mapreduce.loading.job_sources import shipped_checksum, source_checksums
+from engine.mapreduce.loading.job_sources import source_checksums
 from engine.mapreduce.loading.step_digest import step_digest
+from engine.mapreduce.other_releases import OTHER_RELEASE, is_own_output, own_release, stdin_is_gone
 from engine.mapreduce.request import Request
 from engine.mapreduce.step_folder import DEFINITION, StepFolder
 
@@ -43,7 +46,8 @@ class StepRecords:
     """Reads and writes the files in `.steps` that say with which code, options and inputs each step
     ran.
 
-    The constructor raises RefusedError if they belong to another pipeline.
+    The constructor raises RefusedError if they belong to another pipeline, or to another release
+    whose steps cannot be repeated.
     """
 
     def __init__(
@@ -54,7 +58,7 @@ class StepRecords:
         steps: list[type[Job]],
         inputs: InputList,
     ) -> None:
-        self._folder, self._name = folder, ascii(absolute_job_name(request.app)).encode()
+        self._folder = folder
         # Before the first step, which may change values when it runs in this process.
         self._digests = [step_digest(pipeline, step, dict(request.options)) for step in steps]
         self._variables = [digest_variables(request, step) or {} for step in steps]
@@ -68,52 +72,53 @@ class StepRecords:
         sources = source_checksums(sys.modules[pipeline.__module__])
         self._sources = _digest(sources, sorted(request.options))
         self._chain: dict[int, object] = {0: (request.reducers, request.encoding)}
+        release = f" (engine {own_release()})".encode()
+        definition = ascii(absolute_job_name(request.app)).encode() + release
         recorded = folder.read(DEFINITION)
-        self.is_released = recorded.startswith(b"(")
-        """True while a pipeline that release 0.3 has begun is being resumed. That release wrote no
-        records for its steps."""
-        if self.is_released:
-            definition, objects = _released_definition(sources, steps, inputs)
-            if recorded != definition or folder.read("objects") not in (objects, b""):
-                raise RefusedError(
-                    f"{pipeline.__name__} or one of its inputs has changed since the job began; "
-                    "start over with --force."
-                )
-        elif not recorded:
-            folder.write(DEFINITION, self._name)
-        elif recorded != self._name:
+        if not recorded.endswith(release):
+            if recorded and any(entry.path == STDIN for entry in inputs):
+                self._check_stdin_is_kept()
+            folder.write(DEFINITION, definition)
+        elif recorded != definition:
             raise RefusedError(
                 f"{os.path.dirname(folder.path)} has the steps of {recorded.decode()}; resume "
                 "that, or start over with --force."
             )
 
-    def begin(self, number: int, step: int, inputs: str, *, is_finished: bool) -> bool:
+    def _check_stdin_is_kept(self) -> None:
+        """Raise RefusedError if a finished step of another release has read standard input."""
+        for number in count(1):
+            if (manifest := self._folder.finished(f"{self._folder.path}/{number}")) is None:
+                return
+            inputs = manifest["inputs"]  # a digest does not show which inputs the step has read
+            if isinstance(inputs, str) or any(entry["path"] == STDIN for entry in inputs):
+                raise stdin_is_gone("The pipeline")
+
+    def begin(self, number: int, step: int, inputs: str, manifest: dict[str, Any] | None) -> bool:
         """Prepare to run the pipeline's job `number`, and return whether its existing files can be
         reused. If they cannot, delete them, and record the code, options and inputs with which the
         job will run now.
 
-        `step` is the index of the job's class, and `inputs` is the digest of its inputs.
+        `step` is the index of the job's class, `inputs` is the digest of its inputs, and `manifest`
+        is that of its output if it has finished.
         """
-        name = f"{number}.digest"
+        name, is_finished = f"{number}.digest", manifest is not None
         digest = _digest(self._chain[number - 1], self._digests[step], inputs)
         record = self._folder.read(name).split()
         # The journal of an unfinished job holds only for the same files and options.
         is_valid = record[:1] == [digest] and (is_finished or record[2:] == [self._sources])
-        if record and is_finished:
+        if manifest and not is_own_output(manifest):
+            is_valid, self.reason = False, OTHER_RELEASE
+        elif record and is_finished:
             is_valid = self._compare_program(number, step, has_same_digest=is_valid)
         if not is_valid:
-            is_valid = self.is_released and not record  # release 0.3 wrote no records
-            if not is_valid:
-                self.discard(number)
+            self.discard(number)
             record = [digest, os.urandom(8).hex().encode(), self._sources]
             self._folder.write(name, b" ".join(record))
         if self._request.can_resume and not (is_valid and is_finished):
             program = json.dumps([self._hash_seed(step), self._variables[step]])
             self._folder.write(f"{number}.program", program.encode())
         self._chain[number] = record
-        if self.is_released and not (is_finished and is_valid):
-            self._folder.write(DEFINITION, self._name)
-            self.is_released = False
         return is_valid
 
     def _compare_program(self, number: int, step: int, *, has_same_digest: bool) -> bool:
@@ -122,8 +127,7 @@ class StepRecords:
 
         If not, set `reason`. If it can but there is a doubt, add to `warnings`.
         """
-        recorded = self._folder.read(f"{number}.program")  # release 0.4 wrote none
-        seed, variables = json.loads(recorded) if recorded else (FIXED_SEED, self._variables[step])
+        seed, variables = json.loads(self._folder.read(f"{number}.program"))
         if not has_same_digest:
             self.reason = changed_variables(variables, self._variables[step])
             return False
@@ -147,7 +151,9 @@ class StepRecords:
         """Delete the record of the pipeline's job `number`, and then its output, so that it runs
         again."""
         path = f"{self._folder.path}/{number}"
-        self._folder.delete([f"{path}.digest", path])
+        self._folder.delete([f"{path}.digest"])
+        if not self._folder.starts_over(path):
+            self._folder.delete([path])
 
 
 def inputs_digest(inputs: InputList) -> str:
@@ -166,15 +172,3 @@ def inputs_digest(inputs: InputList) -> str:
 
 def _digest(*parts: object) -> bytes:
     return sha256(ascii(parts).encode()).hexdigest().encode()
-
-
-def _released_definition(
-    sources: object, steps: list[type[Job]], inputs: InputList
-) -> tuple[bytes, bytes]:
-    """Return the contents that releases 0.2 and 0.3 would have written to `.steps/definition` and
-    `.steps/objects` for this pipeline."""
-    shipped = shipped_checksum(path for step in steps for path in shipped_paths(step).values())
-    local = [entry[:2] for entry in inputs if is_local(entry.path)]
-    stored = (one for one in inputs if not is_local(one.path) and not is_http(one.path))
-    objects = "".join(ascii(entry[:2]) for entry in stored if not entry.is_stream)
-    return ascii((sources, shipped, local)).encode(), objects.encode()

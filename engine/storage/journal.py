@@ -45,6 +45,10 @@ _CHECKED = RECORD.size - 4
 """Number of bytes of a record's header that the CRC covers: all except the CRC field itself."""
 
 
+class UnknownFormat(RefusedError):
+    """Error for an intact journal whose format version, or one of whose records, is unknown."""
+
+
 class Journal(OpenFile):
     """An open journal. One thread appends; another one may sync. `close` does not sync."""
 
@@ -73,7 +77,7 @@ class Journal(OpenFile):
         """Return the journal and its records. A torn end is truncated, and the rest is made
         durable.
 
-        Raises DamagedData (the file is left as it is), RefusedError for another version, OSError.
+        Raises DamagedData or UnknownFormat (the file is left as it is), or OSError.
         """
         fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
         try:
@@ -154,10 +158,7 @@ def _read_salt(path: str, data: bytes) -> bytes:
     if crc != crc32c(data[: HEADER.size - 4]) or zero:
         raise DamagedData(path, 0, "its header does not verify")
     if version != VERSION:
-        raise RefusedError(
-            f"{path} is a journal of format {version}, and this program reads {VERSION}: "
-            "continue with the program that wrote it, or start again."
-        )
+        raise UnknownFormat(f"{path} is a journal of format {version}, not {VERSION}.")
     return bytes(salt)
 
 
@@ -171,7 +172,7 @@ def _recover(path: str, data: bytes, salt: int) -> tuple[list[object], int]:
         try:
             records.append(codec.decode(data[tail], data[tail + 1 : next_offset]))
         except codec.DecodeError as error:
-            raise DamagedData(path, end, f"a valid record of another program: {error}") from None
+            raise UnknownFormat(f"{path} has an unknown record at byte {end}: {error}.") from None
         end = next_offset
     for start, sequence, durable in _later_records(data, end, salt):
         if sequence > len(records) and durable > end:

@@ -333,16 +333,14 @@ def test_bytes_do_not_depend_on_workers_or_their_deaths(form):
     assert files_of("other") == files_of("out")
 
 
-@pytest.mark.parametrize("version", ["0.3.0", "0.4.0"])
-def test_killed_job_resumes_unless_release_0_3_has_begun_it(version, monkeypatch):
+def test_job_that_was_killed_while_it_published_resumes(monkeypatch):
     write_orders(Path())
     write(job := f"{JOBS}:Tables", "orders.csv", reducers=3)
     arguments = {"out": "other", "output_format": "parquet", "reducers": 3}
-    with monkeypatch.context() as patch, killed_at("publish renamed"):
-        patch.setattr("engine.__version__", version)
+    with killed_at("publish renamed"):
         run(job, "orders.csv", on="local", workers=1, **arguments)
     scanned, scan = [], Executor.scan
     monkeypatch.setattr(Executor, "scan", lambda *given: scanned.append(1) or scan(*given))
     run(job, "orders.csv", on="inline", resume=True, **arguments)
-    assert bool(scanned) == (version == "0.3.0")
+    assert not scanned
     assert files_of("other") == files_of("out")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gzip
 import importlib
-import os
 import sys
 from pathlib import Path
 
@@ -13,15 +12,13 @@ from mapreduce.corpora import write, zip_of
 from mapreduce.input_jobs import leave_killed_job
 
 from engine.errors import JobFailed, RefusedError
-from engine.kernels.checksum import crc32c
-from engine.kernels.words import LETTERS
-from engine.mapreduce import handover, messages
+from engine.mapreduce import handover
 from engine.mapreduce.apps import index
 from engine.mapreduce.client import Request, run
-from engine.mapreduce.inputs.input_files import InputFile, file_identity
+from engine.mapreduce.inputs.input_files import InputFile
 from engine.mapreduce.inputs.input_list import DisplayNames
 from engine.mapreduce.loading.job_loader import find_job_class, job_name_of
-from engine.storage.journal import Journal
+from engine.mapreduce.outputs.output_committer import OutputDirectory
 
 JOB = """
 from engine.mapreduce import Job
@@ -104,18 +101,13 @@ def test_another_encoding_is_refused(folder):
 
 
 def starts_over(monkeypatch: pytest.MonkeyPatch, job_request: Request) -> bool:
-    """Resume a job; return whether it created a new journal."""
-    created: list[str] = []
-    create = Journal.create
-
-    def noted(path: str) -> Journal:
-        created.append(path)
-        return create(path)
-
+    """Resume a job; return whether it discarded the killed job's work."""
+    resets: list[None] = []
+    reset = OutputDirectory.reset_job
     with monkeypatch.context() as patch:
-        patch.setattr(Journal, "create", noted)
+        patch.setattr(OutputDirectory, "reset_job", lambda output: resets.append(reset(output)))
         run(job_request._replace(resume=True))
-    return bool(created)
+    return bool(resets)
 
 
 def test_inline_job_that_uses_hash_starts_over(folder, monkeypatch):
@@ -127,7 +119,7 @@ def test_inline_job_that_uses_hash_starts_over(folder, monkeypatch):
     assert output(folder) == "n 1\n"
 
 
-@pytest.mark.parametrize("app", ["job.py", "index"])
+@pytest.mark.parametrize("app", ["job.py", "index", index.__file__])
 def test_inline_job_without_hash_is_resumed(folder, monkeypatch, app):
     leave_killed_job(request(app))
     assert not starts_over(monkeypatch, request(app))
@@ -147,73 +139,6 @@ def test_job_starts_over_when_program_values_changed(folder, monkeypatch, on):
     assert starts_over(monkeypatch, job_request)
     assert output(folder) == "n 1\n"
     sys.modules.pop("job")
-
-
-def begin_like_e89d710(folder: Path, app: str, *inputs: str, source: str = "00000000") -> None:
-    """Create the journal of a job that version e89d710 has started, with one split per input."""
-    path = str(folder / "out" / ".job")
-    os.makedirs(path)
-    letters = LETTERS if "wordcount" in app else ""
-    extra = (("engine", "0.1.0"), ("letters", letters), ("source", source))
-    files = [(os.path.abspath(name), file_identity(name)) for name in inputs]
-    cut = tuple((name, 0, identity[0], identity) for name, identity in files)
-    journal = Journal.create(f"{path}/journal")
-    journal.append([messages.JobPlanned(7, app, (), 1, f"{path}/scratch", cut, extra)])
-    journal.sync()
-    journal.close()
-
-
-@pytest.mark.parametrize("app", ["wordcount", "index"])
-def test_a_job_that_e89d710_began_keeps_its_rule_for_words(folder, app):
-    """Version e89d710 defined a word as a run of letters, without marks."""
-    begin_like_e89d710(folder, app, "in/a.txt")
-    run(request(app, resume=True))
-    assert [line.split()[0] for line in output(folder).splitlines()] == ["nai", "ve"]
-    run(request(app, force=True))
-    assert [line.split()[0] for line in output(folder).splitlines()] == ["nai\u0308ve"]
-
-
-@pytest.mark.parametrize(
-    "app",
-    [
-        "engine.mapreduce.apps.wordcount:WordCount",
-        "engine.mapreduce.apps.index:Index",
-        index.__file__,
-    ],
-)
-def test_built_in_class_is_resumed_after_its_source_has_changed(folder, app):
-    """The journal of e89d710 has the checksum of an older source file."""
-    begin_like_e89d710(folder, app, "in/a.txt", source="12345678")
-    run(request(app, resume=True))
-    assert [line.split()[0] for line in output(folder).splitlines()] == ["nai", "ve"]
-
-
-def test_a_job_that_e89d710_began_keeps_base_names(folder):
-    """Its committed runs have the base names of documents, even if two are equal."""
-    write("in/b/a.txt", "ve\n")
-    begin_like_e89d710(folder, "index", "in/a.txt", "in/b/a.txt")
-    run(request("index", resume=True))
-    assert output(folder) == "nai 1 a.txt\nve 1 a.txt\n"
-    run(request("index", force=True))
-    assert "in/b/a.txt" in output(folder)
-
-
-def test_a_job_that_e89d710_began_reads_the_manifest_of_another_output(folder):
-    (folder / "in" / "a.txt").rename(folder / "a.txt")
-    (folder / "in").rmdir()
-    run(request("wordcount", inputs=("a.txt",), out="in"))
-    begin_like_e89d710(folder, "wordcount", "in/manifest.json", "in/mr-out-0")
-    run(request("wordcount", resume=True))
-    assert "crc" in output(folder)
-    assert run(request("wordcount", resume=True)).notes == {"complete": True}
-
-
-def test_a_job_that_e89d710_began_reads_the_files_of_a_backup_folder(folder):
-    write("in/old~/b.txt", "old\n")
-    begin_like_e89d710(folder, "wordcount", "in/a.txt", "in/old~/b.txt")
-    run(request("wordcount", resume=True))
-    assert output(folder) == "nai 1\nold 1\nve 1\n"
-    assert run(request("wordcount", resume=True)).notes == {"complete": True}
 
 
 def test_inputs_keep_their_names_when_the_job_is_resumed_from_another_folder(folder, monkeypatch):
@@ -255,13 +180,3 @@ def test_a_compressed_input_is_decoded_again_when_a_job_starts_over(folder, monk
     monkeypatch.setattr(handover, "own_hash_seed", lambda: "another")
     assert starts_over(monkeypatch, request("job.py"))
     assert output(folder) == "n 3\n"
-
-
-def test_a_user_may_have_an_option_called_words(folder):
-    """Only built-in jobs get the rule for words of e89d710."""
-    text = JOB.replace("    def map", '    options = {"words": 5}\n    def map')
-    (folder / "job.py").write_text(text.replace("resume_helper.N", 'self.settings["words"]'))
-    digest = f"{crc32c((folder / 'job.py').read_bytes()):08x}"
-    begin_like_e89d710(folder, str(folder / "job.py"), "in/a.txt", source=digest)
-    run(request("job.py", resume=True))
-    assert output(folder) == "n 5\n"

@@ -13,10 +13,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support import ci_or_full
 
-from engine.errors import DamagedData, RefusedError
+from engine.errors import DamagedData
 from engine.mapreduce.messages import OutputDropped, Published, Publishing, RunAccepted, RunDropped
 from engine.storage import journal as journal_module
-from engine.storage.journal import HEADER, RECORD, Journal
+from engine.storage.journal import HEADER, RECORD, Journal, UnknownFormat
 
 SOME: list[Any] = [
     RunAccepted(1, (1, 2), "run-1", 100, 7, (1, 2, 3)),
@@ -170,7 +170,7 @@ def test_journal_of_other_version_is_rejected(
     monkeypatch.setattr(journal_module, "VERSION", 2)
     write(path, [SOME])
     monkeypatch.undo()
-    with pytest.raises(RefusedError, match="format 2"):
+    with pytest.raises(UnknownFormat, match="format 2"):
         read(path)
 
 
@@ -193,7 +193,7 @@ def test_record_of_unknown_kind_is_not_skipped(tmp_path: Path) -> None:
         data = file.read()
         salt = journal_module.crc32c(data[16:32])
         file.write(journal_module.pack_record(salt, 2, HEADER.size, 249, b"\x90"))
-    with pytest.raises(DamagedData, match="another program"):
+    with pytest.raises(UnknownFormat, match="unknown record"):
         read(path)
 
 

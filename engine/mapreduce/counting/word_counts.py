@@ -15,10 +15,11 @@ from engine.mapreduce.counting.table_tasks import BATCH_ROWS
 from engine.mapreduce.counting.table_threads import ThreadRunner
 from engine.mapreduce.counting.totals import Totals, totals_by_size
 from engine.mapreduce.counting.work_folder import WorkFolder
-from engine.mapreduce.inputs.extraction.kinds import depends_on_extraction, extraction_version
+from engine.mapreduce.inputs.extraction.kinds import extraction_variant
 from engine.mapreduce.inputs.input_files import public_name
 from engine.mapreduce.inputs.listing import find_inputs, find_small_inputs, selection_for
 from engine.mapreduce.inputs.typography import TYPOGRAPHY, prose_advice
+from engine.mapreduce.other_releases import OTHER_RELEASE, RELEASE, own_release, stdin_is_gone
 from engine.mapreduce.outputs.output_committer import OUTPUT_PREFIX
 from engine.mapreduce.request import Request, Summary, default_memory, memory_to_fill
 from engine.runtime.system import usable_cores
@@ -111,21 +112,11 @@ class WordCounts:
         """Run or resume the word count of each corpus. Raises an EngineError if a count fails, or
         if a corpus has no words."""
         self._folder = folder
-        self._keep_rule_of_killed_count()
         reducers = self.requests[0].reducers or self._default_reducers()
         self.requests = [request._replace(reducers=reducers) for request in self.requests]
         if len(self.requests) > 1:
             _check_paths(self.requests[1].inputs)
         self._run_jobs()
-
-    def _keep_rule_of_killed_count(self) -> None:
-        """Keep the word rule "unicode" when resuming a count that began with it, even if a new
-        count would choose "prose". Release 0.4 never chose "prose" by itself."""
-        options = dict(self.requests[0].options)
-        if options["words"] == "prose" and not self._folder.begin_prose() and not self._given_rule:
-            print_notice("the count began with --words unicode, and goes on with that rule.")
-            self._given_rule = options["words"] = "unicode"
-            self.requests = [one._replace(options=tuple(options.items())) for one in self.requests]
 
     def _default_reducers(self) -> int:
         """Return the default number of reducers: `SPARK_REDUCERS` on Spark, and otherwise one for
@@ -326,35 +317,52 @@ def _check_paths(names: tuple[str, ...]) -> None:
 def _run_job(request: Request, path: str) -> Summary:
     """Run a job. Its summary is saved, since the manifest of a finished job lacks the warnings."""
     request = request._replace(output_format="", compress="", spreadsheet=False)
+    again = request._replace(resume=False, force=True, starts_over=True)
+    saved = _read_saved(path)
+    if saved is not None and saved.get(RELEASE) != own_release():
+        if "-" in request.inputs:
+            raise stdin_is_gone("The count")
+        print_notice(f"the count of {corpus_name(request)} starts over, since {OTHER_RELEASE}.")
+        os.unlink(path)
+        request = again
     summary = client.run(request)
     if summary.notes.get("complete"):
-        if saved := _saved_summary(request, path):
-            return saved
-        summary = client.run(request._replace(resume=False, force=True))
-    stored = summary._replace(notes={**summary.notes, "extraction": extraction_version()})
-    write_atomically(path, json_text([request.encoding, *stored]).encode(), sync=False)
+        if saved and saved["extraction"] == extraction_variant():
+            _check_unchanged(request, saved["encoding"], path)
+            summary = Summary(*saved["summary"])
+            return summary._replace(
+                warnings=tuple(summary.warnings), samples=tuple(summary.samples)
+            )
+        summary = client.run(again)
+    saved = {
+        RELEASE: own_release(),
+        "extraction": extraction_variant(),
+        "encoding": request.encoding,
+        "summary": list(summary),
+    }
+    write_atomically(path, json_text(saved).encode(), sync=False)
     return summary
 
 
-def _saved_summary(request: Request, path: str) -> Summary | None:
-    """Return the saved summary of a finished job, or None if the job must run again, as after a
-    crash before the summary was saved.
-
-    Raises RefusedError if `--encoding`, an input file or a word list has changed since the summary
-    was saved. The job's manifest would not reveal such a change.
-    """
+def _read_saved(path: str) -> dict[str, Any] | None:
+    """Return what `_run_job` has saved about a finished job, or None if that is missing or torn, as
+    after a crash. The dict is empty if the file has another format."""
+    if not os.path.exists(path):
+        return None
     import json
 
     try:
         with open(path, "rb") as file:
-            encoding, *fields = json.load(file)
-        summary = Summary(*fields)
-    except (FileNotFoundError, ValueError, TypeError):
+            saved = json.load(file)
+    except ValueError:
         return None
+    return saved if isinstance(saved, dict) else {}
+
+
+def _check_unchanged(request: Request, encoding: str, path: str) -> None:
+    """Raise RefusedError if `--encoding`, an input file or a word list has changed since a job's
+    summary was saved at `path`. The job's manifest would not reveal such a change."""
     inputs = find_inputs(request.inputs, selection_for(request))
-    has_other_extraction = summary.notes.pop("extraction", None) != extraction_version()
-    if has_other_extraction and depends_on_extraction(summary.notes.get("documents", ()), inputs):
-        return None  # its words must not be compared with those of this release
     files = [entry.path for entry in inputs]
     options = dict(request.options)
     files += [*options.get("stop_words", "").split("\n"), options.get("lemmas", "")]
@@ -363,4 +371,3 @@ def _saved_summary(request: Request, path: str) -> Summary | None:
     what = "--encoding" if encoding != request.encoding else next(changed, "")
     if what:
         raise RefusedError(f"{what} has changed since the count began; start over with --force.")
-    return summary._replace(warnings=tuple(summary.warnings), samples=tuple(summary.samples))

@@ -7,7 +7,6 @@
         replace               the count was started with --force
         failed                its table could not be written, so a new count may replace it
         reducers              their number, if it is that of the workers and not of the cores
-        prose                 the count uses that rule, which release 0.4 never chose
         remote                URL of the remote folder, without credentials
         job-N/                output of the job for each corpus
         job-N.json            its summary, once it has finished
@@ -44,7 +43,7 @@ if TYPE_CHECKING:
 
 _JOBS = ("job-0", "job-1")
 _SUMMARIES = tuple(f"{job}.json" for job in _JOBS)
-_RESUMED = ("replace", "reducers", "prose", "remote", *_JOBS, *_SUMMARIES)
+_RESUMED = ("replace", "reducers", "remote", *_JOBS, *_SUMMARIES)
 
 
 class _DeferredSignals:
@@ -250,7 +249,7 @@ class WorkFolder:
     def _clear(self) -> None:
         """Remove everything in the folder except the lock. If the process is killed meanwhile, each
         job's folder is either intact or gone."""
-        self._remove_all_but("reducers", "prose", *_JOBS)
+        self._remove_all_but("reducers", *_JOBS)
         for job in filter(os.path.exists, map(self._inside, _JOBS)):
             if os.path.exists((output := OutputDirectory(job)).journal_path):
                 output.acquire(force=True, resume=False)  # removes its files in --scratch
@@ -286,13 +285,6 @@ class WorkFolder:
     def reducers_path(self) -> str:
         """Return the path of the file in which the number of reducers is saved for a resume."""
         return self._inside("reducers")
-
-    def begin_prose(self) -> bool:
-        """Record that the count uses the word rule "prose". Return False, and record nothing, if
-        this is a resumed count that began with another rule."""
-        if not self._has_any("prose", *_JOBS, *_SUMMARIES):
-            write_atomically(self._inside("prose"), b"")
-        return self._has_any("prose")
 
     def new_sort_folder(self) -> str:
         """Create a folder for the sorted files of one table, and return its path or URL."""

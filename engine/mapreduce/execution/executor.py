@@ -173,7 +173,7 @@ class Executor:
             page[progress.PHASE] = phase
             page[progress.BYTES] += block.size
             page[progress.OFFSET] += block.size
-        # Runs of earlier releases have counted a range by its ends, and not by its records.
+        # A range counts by its ends, as in the kernels, so that the sum is the size of the file.
         self._bytes += task.end - task.start if is_range else size
         return Scanned(task.attempt, self._input.is_last, self._input.input_bytes)
 
@@ -215,7 +215,7 @@ class Executor:
         if keys > 1000:  # with fewer keys, most of the time is that of the file system
             self.key_cost_ns = (monotonic_ns() - started_at) / keys
         report, run = self._report, (tuple(self._attempts), info.path, info.size, info.digest)
-        counters = (self._bytes, self._records, report.skipped, report.malformed, self._input_bytes)
+        counters = (self._bytes, self._records, report.skipped, self._input_bytes)
         own, sizes = tuple(self._job_counters.items()), self._writer.partition_bytes()
         done = Committed(*run, counters, tuple(report.samples), own, sizes, report.notes())
         self._reset()

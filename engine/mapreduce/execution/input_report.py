@@ -35,7 +35,7 @@ class InputReport:
     describes records for error messages."""
 
     def __init__(self, documents: DocumentReader, skip_bad: int) -> None:
-        self.skipped = self.malformed = 0
+        self.skipped = 0
         self.samples: list[str] = []
         self._documents, self._skip_bad = documents, skip_bad
         self._notes: dict[str, dict[str, InputNote]] = {}
@@ -175,7 +175,6 @@ class InputReport:
 
         note = describe_malformed(block, self._documents.reading.encoding)
         if note.amount:
-            self.malformed += 1
             self.note(note)
 
     def describe_fields(self, block: Block, index: int, names: list[str]) -> tuple[str, str]:

@@ -200,8 +200,8 @@ def order_outputs(paths: Iterable[str], manifests: Mapping[str, dict[str, Any]])
     (the files that describe such an output), and put each output's files in numeric order.
 
     `manifests` maps the path of each manifest to its content. An output that is unsorted and in the
-    default format is not reordered (mr-out-10 stays before mr-out-2), because earlier releases read
-    it in that order.
+    default format is not reordered (mr-out-10 stays before mr-out-2), since its partitions have no
+    order among each other.
     """
     ordered = [path for path in paths if path not in manifests]
     numbered = {

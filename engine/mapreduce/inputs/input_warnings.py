@@ -18,9 +18,6 @@ or the field of `--by` has several values."""
 MEANINGLESS = "seems"
 """Prefix of the kinds of `InputNote` for a text whose word counts probably mean little, such as raw
 HTML. The warning reads "FILE seems to be `subject`, `detail`"."""
-_OLD_JSON_LINES = "json"
-"""The kind of `InputNote` with which earlier releases reported that JSON lines were read as plain
-text. A resumed job may still have it in its run files."""
 CSV_HEADER, CSV_COMMENT, CSV_MERGED = "csv header", "csv comment", "csv merged"
 _DETAILED = (CSV_HEADER, CSV_COMMENT, CSV_MERGED, EDITIONS, AFTER_END, NO_BYTES)
 """The kinds of `InputNote` that carry the text of their warning in `detail`."""
@@ -57,7 +54,7 @@ BATCH_FIELD = "batch field"
 input. Its `path` is the column's name."""
 
 
-def input_warnings(notes: Iterable[InputNote], has_malformed: bool) -> list[str]:
+def input_warnings(notes: Iterable[InputNote]) -> list[str]:
     """Return the warnings about a job's inputs. `notes` has the `InputNote`s of all map tasks, in
     the order of the input."""
     by_kind = _by_kind(notes)
@@ -65,12 +62,6 @@ def input_warnings(notes: Iterable[InputNote], has_malformed: bool) -> list[str]
     warnings = [_malformed(note) for note in named]
     if others:
         warnings.append(f"and {others} more with malformed text.")
-    if has_malformed and not warnings:  # in a run of an earlier release, which has no notes
-        warnings.append("an input has malformed text; name its encoding with --encoding.")
-    if old := by_kind.pop(_OLD_JSON_LINES, None):
-        detail = "which was read as text; add --field NAME"
-        renamed = {at: one._replace(subject="JSON lines", detail=detail) for at, one in old.items()}
-        by_kind[f"{MEANINGLESS} JSON lines"] = renamed | by_kind[f"{MEANINGLESS} JSON lines"]
     for kind in sorted(kind for kind in by_kind if kind.startswith(MEANINGLESS)):
         (note,), others = _documents(by_kind[kind], 1)
         subject = f"{note.path} and {others:,} more seem" if others else f"{note.path} seems"

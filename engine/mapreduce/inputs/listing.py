@@ -19,7 +19,6 @@ from engine.mapreduce.inputs.input_files import (
     STDIN,
     InputFile,
     Selection,
-    is_hidden,
     is_hidden_match,
     is_local,
     is_url,
@@ -491,17 +490,6 @@ def _read_manifests(paths: list[str]) -> dict[str, dict[str, Any]]:
     folders = {os.path.dirname(path) for path in paths if marks[0] in path or marks[1] in path}
     found = {os.path.join(folder, MANIFEST): read_manifest(folder) for folder in folders}
     return {path: manifest for path, manifest in found.items() if manifest is not None}
-
-
-def is_excluded(path: str, inputs: Iterable[str]) -> bool:
-    """Return whether `find_inputs` would leave out a file that lies below one of the folders in
-    `inputs`, because its path is hidden or it is a job's manifest."""
-    for name in inputs:
-        folder = os.path.join(os.path.abspath(name), "")
-        if path.startswith(folder):
-            names = path.removeprefix(folder).split(os.sep)
-            return names[-1] == MANIFEST or any(map(is_hidden, names))
-    return False
 
 
 def check_outside_output(inputs: InputList, out: str, url: str = "") -> None:

@@ -1,7 +1,8 @@
 """Saves the inputs that cannot be read twice: standard input, stores, and URLs without a version.
 
 Each is written to a file in the job's directory, and synced before the journal is created. Retried
-tasks and a resumed job read that file, so all of them see the same data.
+tasks and a resumed job read that file, so all of them see the same data. A file gets
+its final name only when it is complete.
 """
 
 from __future__ import annotations
@@ -19,12 +20,13 @@ from engine.mapreduce.inputs.disk_reserve import DiskReserve
 from engine.mapreduce.inputs.input_files import STDIN, InputFile, file_identity
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.records.record_formats import format_suffix
-from engine.mapreduce.inputs.remote.url_names import query_digest, released_path
+from engine.mapreduce.inputs.remote.url_names import query_digest
 from engine.mapreduce.job import Job
 from engine.mapreduce.store_url import is_store_url, parse_store_url
 from engine.storage.files import is_disk_full, sync_directory, sync_file
 
 _CHUNK_BYTES = 1 << 20
+_INCOMPLETE = ".part"
 
 
 class _SpoolFile(io.BufferedWriter):
@@ -61,12 +63,21 @@ def spool_streams(
     return spooled
 
 
+def check_saved_inputs(inputs: InputList, job: Job, folder: str, out: str) -> None:
+    """Raise RefusedError if a killed job has saved an input in `folder` that is not among `inputs`.
+    That copy may be the only one, and would be deleted unread."""
+    saved = {name for name in os.listdir(folder) if not name.endswith(_INCOMPLETE)}
+    if saved - {_file_name(entry, job) for entry in inputs if entry.is_stream}:
+        raise RefusedError(
+            f"{out} holds a killed job with a saved input that this command does not read; "
+            "give the same command, or start over with --force."
+        )
+
+
 def _spool(entry: InputFile, job: Job, folder: str, planned: bool, resume: bool) -> tuple[str, str]:
     """Save one input to a file in `folder`, unless an earlier start of the job has done so. Return
     the file's path, and a warning or ""."""
-    path = os.path.join(folder, _file_name(entry.path, query_digest(entry.source), job))
-    if planned and not os.path.exists(path):
-        path = os.path.join(folder, _file_name(released_path(entry), "", job))
+    path = os.path.join(folder, _file_name(entry, job))
     warning = ""
     if os.path.exists(path):
         if resume:  # else the same command has saved it, before the job started over
@@ -81,7 +92,7 @@ def _spool(entry: InputFile, job: Job, folder: str, planned: bool, resume: bool)
     else:
         os.makedirs(folder, mode=0o700, exist_ok=True)
         try:
-            with _SpoolFile(f"{path}.part", DiskReserve(folder, entry.path, "--out")) as file:
+            with _SpoolFile(path + _INCOMPLETE, DiskReserve(folder, entry.path, "--out")) as file:
                 warning = _write_stream(entry, job, file, resume)
                 file.flush()
                 sync_file(file.fileno())
@@ -92,16 +103,17 @@ def _spool(entry: InputFile, job: Job, folder: str, planned: bool, resume: bool)
                 f"{folder}: no space left for the data of {entry.path}; "
                 "free some, or name an --out on another disk."
             ) from error
-        os.rename(f"{path}.part", path)
+        os.rename(path + _INCOMPLETE, path)
         sync_directory(folder)
         sync_directory(os.path.dirname(folder))
     return path, warning
 
 
-def _file_name(path: str, query: str, job: Job) -> str:
+def _file_name(entry: InputFile, job: Job) -> str:
     """Return the name of the file in which an input is saved: a hash of its path and query, and a
     suffix from which `records = "auto"` can tell the format."""
-    digest = blake2b(os.fsencode(path + query), digest_size=16).hexdigest()
+    path = entry.path
+    digest = blake2b(os.fsencode(path + query_digest(entry.source)), digest_size=16).hexdigest()
     if is_store_url(path):
         return digest + (".pairs" if job.records in ("pairs", "auto") else ".txt")
     return digest + format_suffix(path)[:20]

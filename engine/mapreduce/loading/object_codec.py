@@ -89,8 +89,7 @@ class Purpose(Enum):
     OTHER_HOSTS = 1
     """For workers on other hosts, which cannot map the program's files."""
     DIGEST = 2
-    """For hashing only; the bytes are never decoded. Pipelines store these hashes, so the encoding
-    must stay the same across releases."""
+    """For hashing only; the bytes are never decoded."""
 
 
 class Op:

@@ -175,11 +175,7 @@ class ProgressMeter:
         return min(self.bytes_total, self._committed_bytes() + sum(by_split.values()))
 
     def _committed_bytes(self) -> int:
-        # Runs of earlier releases only have `bytes`.
-        counters = (
-            messages.Counters(*run.counters) for run in self.scheduler.job_state.runs.values()
-        )
-        return sum(one.input_bytes or one.bytes for one in counters)
+        return self.scheduler.job_state.counters().input_bytes
 
     def _position(self, page: Sequence[int], start: int, committed: messages.Counters) -> int:
         """Estimate how many bytes of its current split a worker has mapped.

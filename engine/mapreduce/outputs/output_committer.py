@@ -7,7 +7,8 @@
                                   (or at another of `manifest_paths`)
     OUT/.job/                     while a job runs, or after it was killed:
         lock                        held by the coordinator
-        journal                     accepted files (engine.storage.journal); empty for a small job
+        journal                     accepted files (engine.storage.journal); empty for a small job,
+                                    and while a job starts over
         inputs/                     saved streams, whose `bytes` in the manifest are null
         parts/                      outputs of reduce attempts, and the next manifest
         scratch/                    runs, unless --scratch names another disk
@@ -86,6 +87,7 @@ class OutputDirectory:
         self.path = os.path.abspath(path)
         self.job_path = os.path.join(self.path, JOB)
         self.journal_path = os.path.join(self.job_path, "journal")
+        self.inputs_path = os.path.join(self.job_path, "inputs")
         self.parts_path = os.path.join(self.job_path, "parts")
         self.pages_path = os.path.join(self.job_path, "pages")
         self.state_path = os.path.join(self.job_path, "state")
@@ -117,7 +119,7 @@ class OutputDirectory:
         try:
             # Check again: another job may have ended here before we got the lock.
             manifest, journal = self._check_contents(force, resume)
-            if journal and resume:
+            if resume and self.has_job():
                 return "resume"
             if manifest and resume:
                 self.release()
@@ -127,6 +129,11 @@ class OutputDirectory:
             self._unlock()
             raise
         return "fresh"
+
+    def has_job(self) -> bool:
+        """Return whether a job has begun here and not ended. It saves its inputs before it writes
+        its journal."""
+        return os.path.exists(self.journal_path) or os.path.isdir(self.inputs_path)
 
     def _check_contents(self, force: bool, resume: bool) -> tuple[bool, bool]:
         """Return whether the directory has a manifest of engine, and whether it has a journal.
@@ -194,22 +201,26 @@ class OutputDirectory:
         return [self.job_path, self.path, *_readable_parent(self.path)]
 
     def read_journal(self) -> tuple[Any, ...]:
-        """Return the journal's records. Raises DamagedData, RefusedError, OSError."""
+        """Return the journal's records, if there is one. Raises as `Journal.open` does."""
         from engine.storage.journal import Journal
 
+        if not os.path.exists(self.journal_path):
+            return ()
         journal, records = Journal.open(self.journal_path)
         journal.close()
         return tuple(records)
 
     def reset_job(self) -> None:
-        """Delete the files of a killed job that cannot be resumed, so that it starts over.
+        """Delete the work of a killed job that cannot be resumed, so that it starts over.
 
-        The socket of this job's own workers stays, since they may already be connected.
+        Its saved inputs stay, and so does the socket of this job's own workers, which may already
+        be connected. The journal is emptied rather than deleted: after another kill, it shows that
+        the job is unfinished, and that an output in the directory is not its result.
         """
         if read_manifest(self.path) is None:
             self._remove_old_outputs()
         self._remove_old_scratch()
-        self._remove_old_journal()
+        write_atomically(self.journal_path, b"", mode=0o600)
         for folder in (self.parts_path, os.path.join(self.job_path, "scratch")):
             remove_tree(folder)
         os.mkdir(self.parts_path, 0o700)
@@ -248,8 +259,9 @@ class OutputDirectory:
             records = self.read_journal()
         except (EngineError, OSError):
             return  # it is unreadable, and will be deleted
-        if records and os.path.basename(records[0].scratch).startswith(SCRATCH_PREFIX):
-            remove_tree(records[0].scratch)
+        scratch = getattr(records[0], "scratch", "") if records else ""
+        if os.path.basename(scratch).startswith(SCRATCH_PREFIX):
+            remove_tree(scratch)
 
     def worker_address(self) -> str:
         """Return the address of the coordinator for its workers: a socket inside `.job`.

@@ -114,8 +114,7 @@ class JobState:
 
     def counters(self) -> Counters:
         """Return the input's totals, such as bytes and records, over all accepted map output."""
-        # A journal of an earlier version has fewer counters.
-        rows = [Counters(*run.counters) for run in self.runs.values()]
+        rows = [run.counters for run in self.runs.values()]
         return Counters(*(sum(column) for column in zip(*rows, strict=True)))
 
     def job_counters(self) -> dict[str, int]:
@@ -162,7 +161,6 @@ class JobState:
             ("bytes", read.bytes),
             ("records", read.records),
             ("skipped", self.skipped_count),
-            ("malformed", read.malformed),
             ("keys", sum(output.keys for output in self.outputs.values())),
             ("total", sum(output.total for output in self.outputs.values())),
             *([("notes", notes)] if notes else []),

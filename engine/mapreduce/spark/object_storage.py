@@ -27,7 +27,7 @@ from engine.mapreduce.sinks.remote_sink import RemoteSink
 from engine.mapreduce.sinks.staging import check_sink
 from engine.mapreduce.spark.cluster_job import Destination
 from engine.mapreduce.spark.shared_folder import RemoteFolder
-from engine.mapreduce.step_folder import DEFINITION, FAILED
+from engine.mapreduce.step_folder import DEFINITION, FAILED, is_output_of
 
 
 def prepare(request: Request) -> Request:
@@ -116,7 +116,10 @@ class RemoteStepFolder:
         return state.manifest if state.complete and JOB not in sink.work_folders else None
 
     def has_begun(self, app: str) -> bool:
-        return (self._sink.inspect().manifest or {}).get("app") == app
+        return is_output_of(self._sink.inspect().manifest, app)
+
+    def starts_over(self, out: str) -> bool:
+        return False  # object storage holds neither a journal nor saved inputs
 
     def delete(self, paths: Iterable[str]) -> None:
         for path in paths:

@@ -28,8 +28,7 @@ from engine.errors import EngineError, RefusedError, UsageError
 from engine.mapreduce import client, run
 from engine.mapreduce.execution import executor, python_executor, text_executors
 from engine.mapreduce.inputs import gutenberg
-from engine.mapreduce.outputs.output_committer import OutputDirectory, read_manifest
-from engine.mapreduce.planner import make_plan
+from engine.mapreduce.outputs.output_committer import read_manifest
 
 both_executors = pytest.mark.parametrize("job", ["wordcount", PythonCount])
 
@@ -206,19 +205,6 @@ def test_half_done_job_resumes_to_the_same_output(app, options, monkeypatch):
     assert len(scanned) < total
     assert files_of("out") == files_of("whole")
     assert (resumed.counters, resumed.warnings) == (whole.counters, whole.warnings)
-
-
-@pytest.mark.parametrize("options", [{"field": "a"}, {"strip_gutenberg": True}, {"ngram": 2}])
-def test_job_of_release_0_3_starts_over_if_it_is_read_differently(options, monkeypatch):
-    write("in/a.jsonl", '{"a": "one two"}\n')
-    with monkeypatch.context() as patch:
-        patch.setattr("engine.__version__", "0.3.0")
-        leave_killed_job(request(**options))
-    output = OutputDirectory("out")
-    output.acquire(force=False, resume=True)
-    plan = make_plan(request(**options), output, True, 1)
-    output.release(keep=False)
-    assert plan.recovered.resumed == ("ngram" in options)
 
 
 def test_resume_with_other_options_or_stop_words_is_refused():

@@ -33,7 +33,7 @@ def read(path, group):
         texts = (text[start : end - 2].decode() for start, end in pairwise([0, *ends]))
         found += zip(texts, groups, strict=True)
     check_inputs(report.notes())
-    return found, input_warnings(report.notes(), False)
+    return found, input_warnings(report.notes())
 
 
 @pytest.mark.parametrize("bad", ["", "bad\n"])

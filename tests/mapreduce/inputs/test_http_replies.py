@@ -384,10 +384,11 @@ def test_resume_needs_the_same_query_but_not_the_same_signature(jobs, web, start
     assert jobs.collect(url("monday", "anew"), resume=True).value == [("a b", "line")]
 
 
-def test_finished_job_of_an_earlier_release_resumes_without_its_query(jobs, web):
+def test_finished_job_whose_manifest_cannot_show_its_query_is_refused(jobs, web):
+    """Release 0.2 recorded no queries, so its output may be that of any."""
     web.answer = lambda _: Answer(b"line\n", 200, TAG)
-    url, path = f"{web.url}/a%20b", Path("out/manifest.json")
+    url, path = f"{web.url}/a", Path("out/manifest.json")
     jobs.collect(f"{url}?day=1")
     released = {"engine": "0.1.0", "inputs": [{"path": url, "bytes": 5}]}
     path.write_text(json.dumps(json.loads(path.read_text()) | released))
-    assert jobs.collect(f"{url}?day=1", resume=True).error == ""
+    assert "other inputs" in jobs.collect(url, resume=True).error

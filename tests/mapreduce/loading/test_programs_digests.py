@@ -3,8 +3,6 @@
 import decimal
 import json
 import os
-import shutil
-import subprocess
 import sys
 import tracemalloc
 from pathlib import Path
@@ -14,7 +12,6 @@ import pytest
 import support
 from support import import_or_skip
 
-import engine
 from engine.mapreduce.loading.step_classes import step_classes
 from engine.mapreduce.loading.variable_digests import variable_digests
 
@@ -173,27 +170,3 @@ def test_digests_do_not_depend_on_the_process():
     first, second = (output_of(source, PYTHONHASHSEED=seed) for seed in "12")
     assert first == second
     assert not json.loads(first.splitlines()[1])["value"].startswith("?")
-
-
-ORDINARY = """
-import enum, numpy, re, helper
-Colour = enum.Enum("Colour", "RED BLUE")
-rows = [{"id": n, "text": "not known"} for n in range(1500)]
-data = rows, rows[0], {"a", "b"}, {(1, "a"), 2.5}, Point(Colour.RED), re.compile("a"), numpy.eye(2)
-def value(least=2): return data, helper.find()
-"""
-
-
-def test_digest_of_a_step_is_that_of_release_0_4():
-    import_or_skip("numpy", "test-extras")
-    command = ["git", "archive", "7e1d25fd", "engine"]
-    root = Path(__file__).parents[3]
-    archive = subprocess.run(command, cwd=root, capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip("the history lacks release 0.4")
-    shutil.copytree(Path(engine.__file__).with_name("kernels"), "old/engine/kernels")
-    subprocess.run(["tar", "-x"], input=archive.stdout, cwd="old", check=True)
-    Path("helper.py").write_text("import numpy\nT = [numpy.eye(2)]\ndef find(n=1): return T")
-    source = POINT + ORDINARY + JOB + PRINT_STEP
-    is_old = "import engine\nassert '/old/engine/' in engine.__file__"
-    assert output_of(source) == output_of(source + is_old, PYTHONPATH=os.path.abspath("old"))

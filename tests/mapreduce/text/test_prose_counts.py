@@ -1,8 +1,6 @@
 """Tests of the rule "prose" in `engine count`: its choice by default, and the hint to use it."""
 
 import json
-import signal
-from pathlib import Path
 from pydoc_data.topics import topics
 
 import pytest
@@ -15,13 +13,6 @@ from engine.mapreduce import count
 MIXED = "don't don’t you _you_"
 APART = {"don't": 1, "don’t": 1, "you": 1, "_you_": 1}
 BOOK = "*** START OF THE PROJECT GUTENBERG EBOOK A ***\n{}\n*** END OF THE PROJECT GUTENBERG EBOOK A ***\n"  # noqa: E501
-KILL_BEFORE_THE_TABLE = """
-import os, sys
-from engine.mapreduce.counting.table_file import TableFile
-from engine_cmd.main import main
-TableFile.write = lambda *_: os.kill(os.getpid(), 9)
-main(sys.argv[1:])
-"""
 
 
 @pytest.mark.parametrize("job", ["wordcount", PythonCount])
@@ -112,13 +103,3 @@ def test_records_of_two_workers_get_the_advice_and_json_has_it():
     result = json.loads(ran.out)
     assert ["--words prose" in warning for warning in result["warnings"]] == [True]
     assert "typography" not in result["notes"]
-
-
-@pytest.mark.parametrize(("begun_with", "rows"), [(("--words", "unicode"), 4), ((), 2)])
-def test_resumed_count_keeps_its_rule(begun_with, rows):
-    """Release 0.4 began every count with the rule unicode."""
-    command = ("count", write("a.txt", BOOK.format(MIXED)), "--strip-gutenberg", "--out", "f.csv")
-    assert engine(*command, *begun_with, code=KILL_BEFORE_THE_TABLE).code == -signal.SIGKILL
-    ran = engine(*command, "--resume")
-    assert (ran.code, "began with --words unicode" in ran.err) == (0, bool(begun_with))
-    assert len(Path("f.csv").read_text().splitlines()) == 1 + rows

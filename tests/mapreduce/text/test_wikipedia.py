@@ -2,7 +2,6 @@
 
 import bz2
 import csv
-import gzip
 import re
 from collections import Counter
 from pathlib import Path
@@ -15,7 +14,6 @@ from mapreduce.text.sample_documents import SKIPPING, counts_of, extract, wiki, 
 from support import engine
 
 from engine.errors import UsageError
-from engine.mapreduce import fingerprint, planner
 from engine.mapreduce.client import Request, run
 from engine.mapreduce.execution.executor import Executor
 from engine.mapreduce.inputs.decoding.source import Source
@@ -124,7 +122,7 @@ def test_damaged_page_is_named_and_can_be_skipped(part, damage, name):
     assert counts_of(summary) == {"MediaWiki read": 2, "MediaWiki skipped": 1}
 
 
-# --- work of an earlier release ------------------------------------------------------------------
+# --- work that was done with other packages ------------------------------------------------------
 
 
 def strip_otherwise(patch):
@@ -135,45 +133,20 @@ def die(*_, **__):
     raise Killed
 
 
-@pytest.mark.parametrize(
-    ("is_dump", "is_earlier", "starts_over"),
-    [(True, True, True), (True, False, False), (False, True, False)],
-)
-def test_killed_job_starts_over_if_an_earlier_release_stripped_its_wikitext(
-    is_dump, is_earlier, starts_over, capfd
-):
-    def without_version(*arguments):
-        entries = fingerprint.job_fingerprint(*arguments)
-        return {name: value for name, value in entries.items() if name != "extraction"}
-
-    write({"a": wiki(wiki_page("A", "new")) if is_dump else "old"})
+@pytest.mark.parametrize("starts_over", [True, False])
+def test_killed_job_starts_over_if_it_had_other_packages(starts_over, capfd):
+    write({"a": wiki(wiki_page("A", "new"))})
     options = (("extract", "yes"),)
     request = Request("index", ("in",), "out", on="inline", reducers=1, options=options)
     with pytest.MonkeyPatch.context() as patch:
         strip_otherwise(patch)
         patch.setattr(Executor, "reduce", die)
-        if is_earlier:
-            patch.setattr(planner, "job_fingerprint", without_version)
+        if starts_over:
+            patch.setattr(kinds, "extraction_variant", lambda: "other")
         run_until_killed(request)
     run(request._replace(resume=True))
     assert Path("out/mr-out-0").read_text().split()[0] == ("new" if starts_over else "old")
     assert ("the job starts over, since" in capfd.readouterr().err) == starts_over
-
-
-@pytest.mark.parametrize(("extract", "starts_over"), [("yes", True), ("no", False)])
-def test_stream_of_an_earlier_release_is_read_again_only_if_it_may_hold_a_dump(
-    extract, starts_over
-):
-    Path("a.gz").write_bytes(gzip.compress(b"word\n" * 2_000_000, compresslevel=0))
-    options = (("extract", extract),)
-    request = Request("wordcount", ("a.gz",), "out", on="inline", reducers=1, options=options)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(kinds, "VERSION", "")
-        patch.setattr(Executor, "reduce", die)
-        run_until_killed(request)
-    summary = run(request._replace(resume=True))
-    assert Path("out/mr-out-0").read_text() == "word 2000000\n"
-    assert (summary.attempts["committed"] > request.reducers) == starts_over
 
 
 KILLED_AFTER_FIRST_CORPUS = """
@@ -185,14 +158,14 @@ main(sys.argv[1:])
 """
 
 
-@pytest.mark.parametrize("is_earlier", [True, False])
-def test_finished_corpus_is_counted_again_if_an_earlier_release_stripped_it(is_earlier):
+@pytest.mark.parametrize("is_other", [True, False])
+def test_finished_corpus_is_counted_again_if_it_had_other_packages(is_other):
     write({"a.xml": wiki(wiki_page("A", "new")), "b.xml": wiki(wiki_page("B", "other"))})
     command = ("count", "in/a.xml", "--against", "in/b.xml", "--on", "inline", "--out", "a.csv")
     assert engine(*command, code=KILLED_AFTER_FIRST_CORPUS).code == 9
-    if is_earlier:
+    if is_other:
         saved = Path(".a.csv.engine-count/job-0.json")
-        saved.write_text(saved.read_text().replace('"extraction"', '"unknown"'))
+        saved.write_text(saved.read_text().replace('"extraction": "', '"extraction": "other'))
     assert engine(*command, "--resume").code == 0
     words = {line.partition(",")[0] for line in Path("a.csv").read_text().splitlines()[1:]}
-    assert words == {"new" if is_earlier else "old", "other"}
+    assert words == {"new" if is_other else "old", "other"}

@@ -85,9 +85,6 @@ KINDS = {
     WARC: Kind("warc:record_text", ("fastwarc", "resiliparse", "pypdfium2"), 20, cut="warc:pages"),
     WET: Kind("", ("fastwarc",), cut="warc:pages"),
 }
-VERSION = "3"
-"""Version of the extraction. Raise it whenever the extracted text of any kind of document changes,
-so that a resumed job does not mix old and new text."""
 ASSET = "web asset"
 """The name of the kind for scripts, style sheets and SVG drawings that accompany web pages. Such
 files are skipped."""
@@ -217,7 +214,7 @@ def mail_kind(head: bytes) -> str:
 
 def _kind_by_name(name: str) -> str:
     kind = _BY_SUFFIX.get(format_suffix(name), "")
-    # Release 0.4 counted Markdown as plain text, so a missing package must not end a job.
+    # Markdown is readable as plain text, so a missing package causes only a warning.
     return "" if kind == MARKDOWN and missing_package(kind) else kind
 
 
@@ -309,21 +306,10 @@ def has_slow_documents(options: Iterable[tuple[str, str]], inputs: Iterable[Inpu
     return any(kind != MARKDOWN for _, kind in listed_kinds(inputs))
 
 
-def depends_on_extraction(counted: Iterable[str], inputs: Iterable[InputFile]) -> bool:
-    """Return whether a job's results could change with the version of the text extraction.
-
-    `counted` has the kinds of documents that the job has read so far. The inputs are examined too,
-    since an earlier version treated some documents as plain text.
-    """
-    if any(kind in KINDS for kind in counted):
-        return True
-    return any(kind or format_suffix(path) != ".txt" for path, kind in listed_kinds(inputs))
-
-
-def extraction_version() -> str:
-    """Return the version of this installation's text extraction. It differs between two
-    installations if they may extract different text from the same document."""
-    return f"{VERSION} without {package}" if (package := missing_package(MARKDOWN)) else VERSION
+def extraction_variant() -> str:
+    """Return a text that differs between two installations of one release if they extract different
+    text from the same document, as they do with and without the extra `text`."""
+    return f"without {package}" if (package := missing_package(MARKDOWN)) else "complete"
 
 
 # --- packages ------------------------------------------------------------------------------------

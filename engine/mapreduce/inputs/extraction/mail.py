@@ -193,7 +193,7 @@ class _Body:
             from engine.mapreduce.inputs.extraction.web_pages import html_text
 
             return html_text(data, self._option, label)
-        # Release 0.4 counted mail without any package, so its absence must not end a job.
+        # Most mail needs no package, so one message in HTML does not end the job.
         command = kinds.install_command_for(kinds.HTML)
         self.doubt = f"its HTML was only stripped of tags; to read it properly, run `{command}`"
         source = charsets.to_utf8(data, self._option, label).decode()

@@ -8,7 +8,7 @@ import re
 from hashlib import blake2b
 from urllib.parse import unquote
 
-from engine.mapreduce.inputs.input_files import InputFile, public_name
+from engine.mapreduce.inputs.input_files import public_name
 
 _SIGNATURES = {
     "x-amz-signature": r"x-amz-.*",
@@ -39,11 +39,7 @@ def canonical_url(url: str) -> str:
 def path_of_url(url: str) -> str:
     """Return the path under which a job sees the file at a URL: the URL without credentials and,
     for HTTP, without its query and percent-escapes."""
-    return decode_path(public_name(url))
-
-
-def decode_path(name: str) -> str:
-    """Decode the percent-escapes in an HTTP URL. Any other URL or path is returned unchanged."""
+    name = public_name(url)
     return decode_names(name) if is_http(name) else name
 
 
@@ -51,14 +47,6 @@ def decode_names(path: str) -> str:
     """Decode the percent-escapes in a path, except those of "/" and NUL, which a file name cannot
     contain."""
     return unquote(re.sub("%(2[Ff]|00)", r"%25\1", path), errors="surrogateescape")
-
-
-def released_path(entry: InputFile) -> str:
-    """Return the path under which release 0.2 knew an input, so that a resumed job finds the copy
-    that 0.2 has saved. For HTTP, that path kept its percent-escapes."""
-    if not is_http(entry.source):
-        return entry.path
-    return public_name(entry.source) + entry.path.removeprefix(path_of_url(entry.source))
 
 
 def query_digest(url: str) -> str:
