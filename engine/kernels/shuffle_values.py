@@ -68,9 +68,9 @@ class ParquetStruct(dict[str, Any]):
 class ParquetMap(dict[Any, Any]):
     """A value of Parquet's map type: a dict that a Parquet output writes as a map again.
 
-    Release 0.2 gave such a value to jobs as a list of (key, value) pairs. So it also behaves like
-    that list wherever this cannot be confused with a dict. In particular, iterating yields pairs
-    and not keys. Otherwise `for key, value in a_map` would silently unpack two-letter keys.
+    Pyarrow gives such a value as a list of (key, value) pairs. So it also behaves like that
+    list wherever this cannot be confused with a dict. In particular, iterating yields pairs and
+    not keys. Otherwise `for key, value in a_map` would silently unpack two-letter keys.
     """
 
     __slots__ = ()
@@ -103,7 +103,7 @@ class ParquetMap(dict[Any, Any]):
         return list(self.items()) < list(other)
 
     def __hash__(self) -> int:  # type: ignore[override]
-        return hash(frozenset(self.items()))  # `reduce` got tuples, and may put them into a set
+        return hash(frozenset(self.items()))  # `reduce` may put its values into a set
 
     def _has_number_keys(self) -> bool:
         return hasattr(next(iter(self.keys()), 0), "as_integer_ratio")

@@ -11,10 +11,8 @@ import support
 from support import ci_or_full, engine
 
 from engine.errors import JobFailed, UsageError
-from engine.kernels.checksum import crc32c
 from engine.mapreduce import Job, Loop, Pipeline, run
 from engine.mapreduce.apps.wordcount import WordCount
-from engine.mapreduce.inputs.input_files import file_identity
 
 pytestmark = pytest.mark.forked_programs
 PROGRAM = """\
@@ -177,19 +175,6 @@ def test_killed_step_starts_over_after_an_edit_and_other_pipelines_are_refused()
     Path("other.py").write_text(PROGRAM)
     assert "has the steps of" in engine("mr", "run", "other.py", *COMMAND[3:], "--resume").out
     check_calls("2233", "--resume")
-
-
-def test_steps_of_release_0_3_are_used_if_nothing_has_changed():
-    kill_at("3")
-    for record in Path("out/.steps").glob("*.digest"):
-        record.unlink()
-    code = (("source", f"{crc32c(PROGRAM.encode()):08x}"), ("modules", "00000000"))
-    inputs = [(os.path.abspath("in.txt"), file_identity("in.txt"))]
-    Path("out/.steps/definition").write_text(ascii((code, "00000000", inputs)))
-    Path("steps.py").write_text(PROGRAM + "\n")
-    assert "has changed since" in engine(*COMMAND, "--resume").out
-    Path("steps.py").write_text(PROGRAM)
-    check_calls("33", "--resume")
 
 
 @pytest.mark.parametrize(("count", "calls"), [(4, ""), (5, "2"), (2, "22")])

@@ -77,28 +77,12 @@ def die(*_, **__):
     raise Killed
 
 
-def test_killed_job_of_an_earlier_release_over_plain_text_is_resumed():
-    write({"a": "word", "b.txt": "word", "c.txt.gz": gzip.compress(b"word")})
-    options = (("extract", "yes"),)
-    request = Request("wordcount", ("in",), "out", on="inline", reducers=1, options=options)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(kinds, "VERSION", "")
-        patch.setattr(Executor, "reduce", die)
-        run_until_killed(request)
-    assert run(request._replace(resume=True)).attempts["committed"] == request.reducers
-
-
-@pytest.mark.parametrize("earlier", ["release", "installation"])
-def test_killed_job_that_took_markdown_for_plain_text_starts_over(earlier, capfd):
+def test_killed_job_that_took_markdown_for_plain_text_starts_over(capfd):
     write({"a.md": "[a](b)"})
     options = (("extract", "yes"),)
     request = Request("wordcount", ("in",), "out", on="inline", reducers=1, options=options)
     with pytest.MonkeyPatch.context() as patch:
-        if earlier == "release":
-            patch.setattr(kinds, "VERSION", "")
-            patch.delitem(kinds._BY_SUFFIX, ".md")
-        else:
-            patch.setattr(kinds, "missing_package", lambda kind: "pyromark")
+        patch.setattr(kinds, "missing_package", lambda kind: "pyromark")
         patch.setattr(Executor, "reduce", die)
         run_until_killed(request)
     run(request._replace(resume=True))
