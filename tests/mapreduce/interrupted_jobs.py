@@ -34,10 +34,10 @@ class Steps(Pipeline):
 """
 """The keys of these jobs show which release has done each part of the work."""
 
-_KILLED = """
+KILLED = """
 import os, sys, engine
 engine.__version__ = os.environ.get("RELEASE", engine.__version__)
-from engine.mapreduce import planner
+from engine.mapreduce import client, planner
 from engine.mapreduce.counting.table_file import TableFile
 from engine.mapreduce.execution.executor import Executor
 from engine.mapreduce.inputs import spooling
@@ -52,6 +52,7 @@ def die_at(owner, name, calls=0):
 exec(sys.argv[1])
 sys.exit(main(sys.argv[2:]))
 """
+"""A program that runs its first argument as Python code, and the others as a command."""
 _FLAGS = "--on inline --reducers 2"
 _JOB = f"mr run jobs.py:Words - --out out {_FLAGS}"
 _STEPS = f"mr run jobs.py:Steps INPUT --out out {_FLAGS}"
@@ -88,7 +89,7 @@ def interrupt(case: Case, folder: Path, environment: dict[str, str] | None = Non
     replaces the version of engine."""
 
     def run(kill: str, text: str, *flags: str) -> int:
-        command = [sys.executable, "-B", "-c", _KILLED, kill, *case.command.split(), *flags]
+        command = [sys.executable, "-B", "-c", KILLED, kill, *case.command.split(), *flags]
         options = {"cwd": folder, "env": environment, "stdout": subprocess.DEVNULL}
         return subprocess.run(command, input=text.encode(), check=False, **options).returncode
 

@@ -15,7 +15,7 @@ import tarfile
 from pathlib import Path
 
 import pytest
-from mapreduce.interrupted_jobs import CASES, interrupt
+from mapreduce.interrupted_jobs import CASES, JOBS, KILLED, TEXT, interrupt
 from support import engine
 
 from engine import __version__
@@ -92,6 +92,36 @@ def test_journal_that_cannot_be_decoded_starts_over(change, monkeypatch):
     path.write_bytes(header + journal.pack_record(crc32c(salt), 1, len(header), 249, b"\x90"))
     ran = engine(*command)
     assert (ran.code, NOTICE in ran.err) == (0, True), ran.err
+    check_result("job")
+
+
+def test_step_keeps_its_saved_input_if_its_code_was_adapted():
+    command = enter("steps-first")
+    Path("jobs.py").write_text(JOBS.replace("line.split()", "line.strip().split()"))
+    assert engine(*command).code == 0
+    check_result("steps-first")
+
+
+def test_last_step_of_another_release_is_not_used_after_a_second_kill():
+    case = CASES["steps-ending"]._replace(kill="die_at(LocalStepFolder, 'write_manifest')")
+    interrupt(case, Path("killed"), os.environ | {"RELEASE": LATER})
+    os.chdir("killed")
+    command = [*case.command.split(), "--resume"]
+    assert engine("die_at(client, '_run_job', 1)", *command, code=KILLED).code == 9
+    assert engine(*command).code == 0
+    check_result("steps-ending")
+
+
+def test_older_output_is_not_taken_for_the_result_after_a_second_kill():
+    """Its manifest cannot tell it from the result, since the input has kept its size."""
+    command = ["a.txt" if word == "-" else word for word in enter("job")[:-1]]
+    Path("a.txt").write_text(TEXT.upper())
+    assert engine(*command, "--force").code == 0
+    Path("a.txt").write_text(TEXT)
+    later = os.environ | {"RELEASE": LATER}
+    assert engine("die_at(Executor, 'scan')", *command, "--force", code=KILLED, env=later).code == 9
+    assert engine("die_at(planner, 'Splits')", *command, "--resume", code=KILLED).code == 9
+    assert engine(*command, "--resume").code == 0
     check_result("job")
 
 

@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 from mapreduce.corpora import PythonCount, command, counts, cut_small, json_lines, write
-from mapreduce.text.test_prose_counts import KILL_BEFORE_THE_TABLE
+from mapreduce.counting.test_count_faults import KILL_BEFORE_THE_TABLE
 from support import engine, import_or_skip
 
 from engine.errors import EngineError
