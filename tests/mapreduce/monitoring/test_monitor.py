@@ -69,7 +69,7 @@ class Script:
 
     def commit(self, node, attempts, sizes=(), seconds=0.0):
         self.now += seconds
-        counters = (SPLIT * len(attempts), 100 * len(attempts), 0, 0)
+        counters = (SPLIT * len(attempts), 100 * len(attempts), 0, SPLIT * len(attempts))
         path, own = f"run-{attempts[0]}", (("splits", len(attempts)),)
         self.say(node, m.Committed(tuple(attempts), path, 1, 1, counters, (), own, sizes))
 
