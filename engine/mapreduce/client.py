@@ -170,7 +170,10 @@ def _run_job(request: Request) -> Summary:
         keep = False
         return summary
     except JobFailed:
-        keep = keep and not output.has_plan  # such as a module that cannot be imported
+        if keep and output.has_plan:  # it has none if its module cannot be imported, for example
+            keep = output.has_started_over and os.path.isdir(output.inputs_path)
+            if keep:  # the upgrade may be the cause, and the corrected job needs its saved inputs
+                output.reset_job()
         raise
     except KeyboardInterrupt:
         keep = False

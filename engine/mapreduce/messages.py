@@ -238,6 +238,8 @@ class JobConfig(Record):
     `has_found_documents` is true."""
     lemmas: bytes = b""
     """The list of `--lemmas`, packed by `engine.mapreduce.apps.lemmas`."""
+    release: str = ""
+    """Version of the coordinator's engine, which a worker that joins must have too."""
 
     @property
     def label(self) -> str:

@@ -43,7 +43,7 @@ from engine.mapreduce.loading.job_loader import (
 )
 from engine.mapreduce.manifest import describe_output
 from engine.mapreduce.messages import JobConfig, JobPlanned, Publish
-from engine.mapreduce.other_releases import OTHER_RELEASE, own_journal
+from engine.mapreduce.other_releases import OTHER_RELEASE, own_journal, own_release
 from engine.mapreduce.outputs.output_committer import SCRATCH_PREFIX, OutputDirectory
 from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.mapreduce.request import (
@@ -159,6 +159,7 @@ def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:
         has_found_documents=has_found_documents,
         named_inputs=tuple(named) if has_found_documents else (),
         lemmas=lemmas_of(plan.job),
+        release=own_release(),
     )
 
 

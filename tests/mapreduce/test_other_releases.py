@@ -15,11 +15,12 @@ import tarfile
 from pathlib import Path
 
 import pytest
+from harness import programs
 from mapreduce.interrupted_jobs import CASES, JOBS, KILLED, TEXT, interrupt
-from support import engine
+from support import engine, eventually
 
 from engine import __version__
-from engine.errors import RefusedError
+from engine.errors import JobFailed, RefusedError
 from engine.kernels.checksum import crc32c
 from engine.mapreduce.client import Request, run
 from engine.storage import journal
@@ -100,6 +101,31 @@ def test_step_keeps_its_saved_input_if_its_code_was_adapted():
     Path("jobs.py").write_text(JOBS.replace("line.split()", "line.strip().split()"))
     assert engine(*command).code == 0
     check_result("steps-first")
+
+
+@pytest.mark.parametrize("name", ["job", "steps-first"])
+def test_job_that_fails_after_the_upgrade_keeps_its_saved_input(name):
+    command = enter(name)
+    Path("jobs.py").write_text(JOBS.replace("line.split()", "line.removed_method()"))
+    failed = engine(*command)
+    assert (failed.code, "removed_method" in failed.err) == (JobFailed.exit_code, True)
+    Path("jobs.py").write_text(JOBS)
+    assert engine(*command).code == 0
+    check_result(name)
+
+
+def test_worker_of_another_release_does_no_work(tmp_path):
+    Path("a.txt").write_text(TEXT)
+    address = f"ipc://{tmp_path}/join"
+    flags = "--out", "out", "--listen", address, "--workers", "0"
+    with programs(tmp_path) as start:
+        coordinator = start("mr", "coordinator", "wordcount", "a.txt", *flags)
+        eventually(lambda: "join with" in coordinator.stderr())
+        join = "mr", "worker", "--join", address
+        other = engine("", *join, code=KILLED, env=os.environ | {"RELEASE": LATER})
+        assert (other.code, "install the same" in other.err) == (RefusedError.exit_code, True)
+        start(*join).succeed()
+        coordinator.succeed()
 
 
 def test_last_step_of_another_release_is_not_used_after_a_second_kill():

@@ -10,10 +10,11 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from engine.errors import ConnectionFailed, JobFailed
+from engine.errors import ConnectionFailed, JobFailed, RefusedError
 from engine.kernels.process import set_title
 from engine.mapreduce import messages
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
+from engine.mapreduce.other_releases import own_release
 from engine.runtime.interpreter import has_exited
 from engine.runtime.termination import flush_streams
 from engine.runtime.workers.progress_pages import ProgressPages
@@ -63,6 +64,11 @@ def _serve(dialer: Dialer, timeout: float | None, node: int = 0, threads: int = 
     if isinstance(first, messages.Stop):
         return
     assert isinstance(first, messages.JobConfig), first
+    if first.release != own_release():
+        raise RefusedError(
+            f"The coordinator runs another release of engine than this worker ({own_release()}), "
+            "which may read the input differently: install the same one on all hosts."
+        )
     page = ProgressPages.attach(first.pages_path).slot(first.slot)
     executor = start_worker(first, page, node, threads)
     if isinstance(executor, messages.Failed):

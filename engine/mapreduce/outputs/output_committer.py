@@ -98,6 +98,7 @@ class OutputDirectory:
         must be kept for a resume."""
         self.has_plan = False
         """True once the job has started and its plan is in the journal."""
+        self.has_started_over = False
         self._lock: DirectoryLock | None = None
 
     # --- acquire and release ---
@@ -221,6 +222,7 @@ class OutputDirectory:
             self._remove_old_outputs()
         self._remove_old_scratch()
         write_atomically(self.journal_path, b"", mode=0o600)
+        self.has_started_over = True
         for folder in (self.parts_path, os.path.join(self.job_path, "scratch")):
             remove_tree(folder)
         os.mkdir(self.parts_path, 0o700)
