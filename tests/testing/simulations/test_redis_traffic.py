@@ -33,7 +33,7 @@ REACHED = {
 
 
 def test_fixed_seeds_reach_all_events():
-    check_events([*check_seeds(KV, (2, 10, 18, 38)), *check_seeds(SHARDS, (10,))], REACHED)
+    check_events([*check_seeds(KV, (2, 6, 10, 38)), *check_seeds(SHARDS, (10,))], REACHED)
 
 
 @pytest.mark.parametrize("simulation", [KV, SHARDS], ids=["kv", "shards"])
