@@ -28,6 +28,7 @@ from engine.kv.state.usage import Usage
 from engine.runtime.process_memory import ProcessMemory
 from engine.sansio import SECOND
 from engine.shards.configurations import join_groups
+from engine.shards.group.mover import LOADS_MAX, PART_BYTES
 
 VALUE = bytes(1000)
 QUOTA = 50_000
@@ -231,15 +232,16 @@ def test_history_and_leases_stay_within_memory(sharded: bool) -> None:
 
 
 def test_shard_waits_until_its_new_group_has_room() -> None:
+    """The parts that were proposed before the quota was reached still arrive."""
     store = SimulatedStore(2, 2)
     client = StoreClient(store)
-    fill(client, 200, VALUE * 3)
+    fill(client, 200, VALUE * 12)
     limit_memory(store, leader_of(store, 2), 1 << 30, QUOTA)
     store.change(join_groups, {2: store.groups[2].endpoints})
     store.idle(3)
     assert set(store.served_shards().values()) == {1}
-    assert figures(store, 2).quota_used_bytes < 200_000
-    assert fill(client, 200, VALUE * 3) == 200
+    assert figures(store, 2).quota_used_bytes < (LOADS_MAX + 1) * PART_BYTES
+    assert fill(client, 200, VALUE * 12) == 200
     limit_memory(store, leader_of(store, 2), 1 << 30)
     store.settle()
     assert client.run(operations.info()).keys == 200

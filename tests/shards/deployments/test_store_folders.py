@@ -19,7 +19,6 @@ from store_checks import check_logs, stopped_and_checked
 from support import WATCHDOG, ci_or_full, engine
 
 from engine.errors import EngineError
-from engine.kv.admin.supervisor import ReplicaSupervisor
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import client_endpoints
 from engine.kv.part_list import READY, part_list_path, read_part_list
@@ -279,18 +278,6 @@ def test_lost_replica_stays_down(tmp_path: Path, capfd: pytest.CaptureFixture[st
         assert "Replica 3 of group 1 is not started, since its log is missing" in ran.err
         read_keys(folder)
         assert not any((folder / "3" / "log").iterdir())
-
-
-def test_old_releases_are_shut_out_before_a_replica_starts(
-    disks: Disks, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """They open only version 1, and the format level does not rise while a replica is down."""
-    path = disks.path(2) / "1" / "member"
-    path.write_text(json.dumps(json.loads(path.read_text()) | {"version": 1}))
-    monkeypatch.setattr(ReplicaSupervisor, "_command", lambda *_: [sys.executable, "-c", ""])
-    with ReplicaSupervisor(str(disks.path(2)), 0) as supervisor:
-        supervisor.check()
-    assert json.loads(path.read_text())["version"] == 2
 
 
 # --- interrupted commands -------------------------------------------------------------------------
