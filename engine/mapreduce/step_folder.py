@@ -136,7 +136,9 @@ class LocalStepFolder:
     def close(self, error: BaseException | None, *, keep: bool) -> None:
         output = self._output
         if isinstance(error, JobFailed | KeyboardInterrupt):
-            keep |= os.path.exists(output.journal_path)  # the last step can still be resumed
+            steps = [os.path.join(self.path, name) for name in os.listdir(self.path)]
+            jobs = output, *map(OutputDirectory, steps)
+            keep |= any(os.path.exists(job.journal_path) for job in jobs)  # it can be resumed
         elif error is not None:
             keep |= self._is_resumed
         if not keep:  # renamed first, so that a crash leaves no step half deleted

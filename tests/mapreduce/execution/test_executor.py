@@ -21,6 +21,7 @@ from typing import Any
 import pytest
 from support import eventually, run
 
+from engine import __version__
 from engine.errors import ConnectionFailed, UsageError
 from engine.kernels.checksum import crc32c
 from engine.mapreduce import Job, progress
@@ -755,7 +756,7 @@ def test_report_after_the_end_of_the_job_is_no_error(
     monkeypatch.setattr(worker, "set_title", lambda title: None)
     pages = str(tmp_path / "pages")
     ProgressPages.create(pages, 1)
-    config = m.JobConfig(7, "", (), 1, 1 << 20, "", "", pages, 0, 0, "")
+    config = m.JobConfig(7, "", (), 1, 1 << 20, "", "", pages, 0, 0, "", release=__version__)
     with Listener(f"ipc://{tmp_path}/join") as listener, ThreadPoolExecutor(1) as thread:
         joined = thread.submit(worker.join, listener.address)
         eventually(lambda: any(isinstance(e, Received) for e in listener.poll(10, 1 << 20)))
@@ -768,13 +769,14 @@ def test_report_after_the_end_of_the_job_is_no_error(
 
 SERVE = """
 import gc, json, os, sys
+from engine import __version__
 from engine.mapreduce import messages as m, progress
 from engine.mapreduce.execution import worker
 from engine.runtime.workers.progress_pages import ProgressPages
 app, pages, folder = sys.argv[1:]
 ProgressPages.create(pages, 1)
 frozen_at_start = gc.get_freeze_count()  # Python 3.12 starts with some
-given = m.JobConfig(7, app, (), 1, 1 << 20, folder, folder, pages, 0, 0, "")
+given = m.JobConfig(7, app, (), 1, 1 << 20, folder, folder, pages, 0, 0, "", release=__version__)
 class FakeDialer:
     incoming = [given]
     def connect(self, seconds): pass
