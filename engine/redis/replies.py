@@ -25,9 +25,8 @@ NO_DISK_SPACE = (
     b"resume when there is space\r\n"
 )
 LEVEL_TOO_LOW = (
-    b"-ERR the store serves no Redis commands until its format level has risen, which needs all "
-    b"replicas: start those that are down (see `engine kv status`), or replace them with "
-    b"`engine kv member replace ID`\r\n"
+    b"-ERR the store serves no Redis commands until its format level has risen: upgrade all "
+    b"replicas, and start or replace those that `engine kv status` shows as down\r\n"
 )
 CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot"
 

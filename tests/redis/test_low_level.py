@@ -6,7 +6,8 @@ import pytest
 from simulated_store import KEYS, SimulatedStore
 from support import import_or_skip
 
-from engine.kv.format_level import CURRENT_LEVEL, FIRST_LEVEL
+from engine.kv.format_level import FIRST_LEVEL
+from engine.kv.upgrade_rule import PREVIOUS_LEVEL
 from engine.redis.replies import LEVEL_TOO_LOW
 from engine.redis.store.divided_command import PARTLY_DELETED
 from engine.redis.store.forwarder import LEVEL_GRACE
@@ -26,7 +27,7 @@ REPLIES = {
 """A command for each way to the store, with its reply in an empty store."""
 
 
-@pytest.fixture(params=[FIRST_LEVEL, CURRENT_LEVEL - 1])
+@pytest.fixture(params=[FIRST_LEVEL, PREVIOUS_LEVEL - 1])
 def level(request):
     return request.param
 

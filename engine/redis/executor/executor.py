@@ -18,11 +18,11 @@ from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands
 from engine.kv.commands import COMPARE_FAILED, OK, TOO_LARGE
 from engine.kv.containers import ID_MIN
-from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.messages import FRAME_BYTES_MAX
 from engine.kv.server.replicated_store import EXECUTOR
 from engine.kv.server.request_handler import NEW_LEADER, Frames, KvRequestHandler
 from engine.kv.sharding import UNSHARDED, number_for, shard_in
+from engine.kv.upgrade_rule import PREVIOUS_LEVEL
 from engine.raft.messages import NOT_LEADER, RaftEvent, RequestReadIndex, RequestRefused
 from engine.redis.datatypes.keyspace import Keyspace
 from engine.redis.executor.batch import Batch
@@ -175,7 +175,7 @@ class Executor:
         is_up_to_date = raft.log.term(handler.replica.applied_index) == raft.term
         if not is_up_to_date or handler.deadlines.are_overdue():
             return NEW_LEADER
-        if handler.store.format_level < CURRENT_LEVEL:
+        if handler.store.format_level < PREVIOUS_LEVEL:
             return LOW_LEVEL
         self._term, self._next_id = raft.term, ID_MIN + raft.rng.getrandbits(62)
         self._sweep_at, self._reported_at = 0, handler.replica.environment.now() + REPORT_TIME

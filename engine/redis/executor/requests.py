@@ -60,7 +60,7 @@ PENDING = 126
 """Result code by which the executor says that it has received a frame and will answer it later."""
 CONFIRMS, PASSED_ON, REPORTED = b"confirms", b"passed on", b"reported"
 COUNTS_SUBSCRIBERS = b"counts subscribers"
-LOW_LEVEL = "the group is below the current format level"
+LOW_LEVEL = "the group has too low a format level"
 """Reason with which a leader rejects all frames until its group's format level has risen."""
 ABANDONED_AFTER: Nanos = 3 * SECOND
 """Time after which the executor drops a gateway's blocking command or its subscriber counts, if the

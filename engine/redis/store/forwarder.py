@@ -41,8 +41,8 @@ if TYPE_CHECKING:
 
 NO_LEADER_BACKOFF: Nanos = SECOND // 50
 LEVEL_GRACE: Nanos = 3 * SECOND
-"""Time for which a frame waits for its group to reach the current format level. The level of an old
-store rises as soon as all its replicas have started."""
+"""Time for which a frame waits for its group to reach `PREVIOUS_LEVEL`. The level of an old
+store rises moments after its start."""
 CHECK_PAUSE: Nanos = SECOND // 200
 """Minimal interval between two scans of all unanswered frames for retries and timeouts. A scan is
 costly, since thousands of frames may be waiting."""
@@ -121,7 +121,7 @@ class Forwarder:
         self._check_at = min(self._check_at, at)
 
     def wait_for_level(self, frame: InFlightFrame, now: Nanos) -> None:
-        """Retry a frame whose group is below the current format level. After `LEVEL_GRACE`, fail it
+        """Retry a frame whose group has too low a format level. After `LEVEL_GRACE`, fail it
         instead, unless it is a write that may have been executed."""
         frame.low_level_since = min(frame.low_level_since, now)
         is_in_doubt = frame.is_write and frame.unrejected_sends

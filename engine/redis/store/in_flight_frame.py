@@ -56,7 +56,7 @@ class InFlightFrame:
         self.group, self.target = route.group, ""
         self.deadline = self.extensions = self.retry_at = self.unrejected_sends = 0
         self.low_level_since: Nanos = NEVER
-        """Time at which this frame first met a group below the current format level."""
+        """Time at which this frame first met a group with too low a format level."""
 
     @property
     def ends_request(self) -> bool:

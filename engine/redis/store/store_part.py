@@ -11,10 +11,10 @@ import msgpack  # type: ignore[import-untyped]
 from engine.kernels.resp import CommandBatch, RequestBuffer
 from engine.kv import commands
 from engine.kv.commands import COUNT_ONLY, OK, RANGE, TOO_LARGE, WITH_LEVEL
-from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.messages import READ, WRITE
 from engine.kv.sharding import UNSHARDED
 from engine.kv.state.limits import Limits
+from engine.kv.upgrade_rule import PREVIOUS_LEVEL
 from engine.redis.commands.pending_command import (
     PendingCommand,
     ResponseReceiver,
@@ -65,7 +65,7 @@ class _BatchFrame(InFlightFrame):
 
 class _ProbeFrame(InFlightFrame):
     """In-flight frame that reads a shard's replicated time and limits. It is repeated while the
-    shard's group is below the current format level."""
+    shard's group has too low a format level."""
 
     __slots__ = ("_part", "limits", "time")
 
@@ -78,7 +78,7 @@ class _ProbeFrame(InFlightFrame):
 
     def on_response(self, response: bytes, now: Nanos) -> bool:
         _, (info, limits, count) = commands.unpack_answers(response)
-        if max(count[5:], default=0) < CURRENT_LEVEL:  # the lowest levels are not reported
+        if max(count[5:], default=0) < PREVIOUS_LEVEL:  # the lowest levels are not reported
             self._part.forwarder.wait_for_level(self, now)
             return False
         self.time, self.limits = info[2], Limits(*limits[2][: len(Limits._fields)])
@@ -91,7 +91,7 @@ class _ProbeFrame(InFlightFrame):
 class StorePart:
     """Sends the plain key/value requests in `buffer`, such as get and put, to one shard, or to an
     unsharded store. It also caches the shard's time and limits, which `probe` reads. No request is
-    sent before a probe has found the current format level, since a lower one may still show keys
+    sent before a probe has found `PREVIOUS_LEVEL`, since a lower format level may still show keys
     that have expired.
 
     For an unsharded store, one frame of reads and one of writes are in flight at a time, while the
@@ -138,7 +138,7 @@ class StorePart:
             proceed(b"")
 
     def probe(self, on_done: Callable[[bytes], None]) -> None:
-        """Wait for the shard's group to be at the current format level, and read the shard's
+        """Wait for the shard's group to reach `PREVIOUS_LEVEL`, and read the shard's
         replicated time and limits into this object. Then call `on_done` with b"", or with an error
         reply."""
         self._probe_callbacks.append(on_done)
