@@ -48,11 +48,7 @@ COUNTERS_AS_GAUGES = {
     "redis_port": ("redis_listen_port", "Port for Redis clients."),
 }
 """Entries of `Status.counters` that are really current values, each with the name and help text of
-the gauge that exports it.
-
-They are also still exported as `NAME_total`, since dashboards depend on that. The gauge cannot
-simply be called `NAME`, because OpenMetrics would take both series for one metric.
-"""
+the gauge that exports it."""
 
 
 def render_metrics(addresses: Sequence[str], statuses: Mapping[str, Status]) -> str:
@@ -73,7 +69,6 @@ def render_metrics(addresses: Sequence[str], statuses: Mapping[str, Status]) -> 
         rows = [(labels, values[name]) for labels, values in counters if name in values]
         if name in COUNTERS_AS_GAUGES:
             gauge, description = COUNTERS_AS_GAUGES[name]
-            text.add(f"{name}_total", f"Not a counter: use engine_raft_{gauge}.", rows)
             text.add(gauge, description, rows)
         else:
             text.add(f"{name}_total", "Since the process was started.", rows)

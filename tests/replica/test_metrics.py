@@ -39,12 +39,11 @@ def test_metrics_of_replicas_are_rendered() -> None:
     assert 'engine_raft_elections_won_total{group="1",member="8"}' not in text
 
 
-def test_current_values_among_the_counters_are_gauges_too() -> None:
+def test_current_values_among_the_counters_are_gauges() -> None:
     status = STATUS._replace(counters=(("redis_clients", 7),))
     lines = render_metrics(["a"], {"a": status}).splitlines()
     assert "# TYPE engine_raft_redis_connected_clients gauge" in lines
-    for name in ("redis_connected_clients", "redis_clients_total"):
-        assert f'engine_raft_{name}{{group="1",member="7"}} 7' in lines
+    assert 'engine_raft_redis_connected_clients{group="1",member="7"} 7' in lines
 
 
 def test_fsync_histogram_is_rendered() -> None:

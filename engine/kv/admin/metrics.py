@@ -125,8 +125,6 @@ REDIS_COUNTERS = {
         "lua_starts": "Lua processes started",
         "lua_failures": "Lua processes that crashed or were killed",
     }.items()
-} | {
-    name: f"Not a counter: use {PREFIX}{gauge}." for name, (gauge, _) in COUNTERS_AS_GAUGES.items()
 }
 """Help text of each counter that only replicas with a Redis port report."""
 HISTOGRAMS = {
@@ -212,7 +210,9 @@ def _add_cluster(text: MetricsText, sample: ClusterSample) -> None:
     others = {name for _, status in known for name, _ in status.counters} - COUNTERS.keys()
     others = {name for name in others if not REFUSED_COUNTER.fullmatch(name)}
     default = "Counter of the replica's process."
-    of_process = {name: REDIS_COUNTERS.get(name, default) for name in sorted(others)}
+    of_process = {
+        name: REDIS_COUNTERS.get(name, default) for name in sorted(others - {*COUNTERS_AS_GAUGES})
+    }
     for name, description in {**COUNTERS, **of_process}.items():
         text.add(f"{name}_total", description, _rows(known, "counters", name))
     figures = [({"replica": number}, dict(status.figures)) for number, status in known]

@@ -93,14 +93,14 @@ def test_values() -> None:
     assert value(poll, "role", 2, role="leader") == 0
 
 
-def test_current_values_among_the_counters_are_gauges_too() -> None:
+def test_current_values_among_the_counters_are_gauges() -> None:
     poll = cluster_status(status(1, counters={"redis_clients": 7, "redis_port": 8}))
-    for gauge, old_name, expected in (
+    for gauge, counter, expected in (
         ("redis_connected_clients", "redis_clients_total", 7),
         ("redis_listen_port", "redis_port_total", 8),
     ):
         assert f"# TYPE {PREFIX}{gauge} gauge" in text(poll)
-        assert value(poll, gauge, 1) == value(poll, old_name, 1) == expected
+        assert (value(poll, gauge, 1), counter in text(poll)) == (expected, False)
 
 
 def test_unknown_counter_is_exported() -> None:

@@ -226,7 +226,7 @@ def test_replicas_on_other_hosts(tmp_path: Path, serve: Callable[..., MetricsSer
         host, _, port = replica.json()["redis"].rpartition(":")
         with socket.create_connection((host, int(port))):
             eventually(lambda: exports('redis_connected_clients{replica="1"} 1'))
-        eventually(lambda: exports('redis_connected_clients{replica="1"} 0', "redis_clients_total"))
+        eventually(lambda: exports('redis_connected_clients{replica="1"} 0'))
         page.end()
         ran = engine("kv", "metrics", "--cluster", admin, "--keys", keys.path("application"))
         assert "Are these the replicas' --admin endpoints?" in ran.err
