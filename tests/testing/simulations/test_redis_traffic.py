@@ -47,6 +47,10 @@ def test_key_that_expires_as_its_shard_is_frozen_is_recorded():
     assert check_seeds(SHARDS, [700602])
 
 
+def test_write_that_full_disks_refuse_has_no_effect():
+    assert check_seeds(KV, [110])
+
+
 def test_waiting_does_not_spin():
     check_no_spinning(
         KV,

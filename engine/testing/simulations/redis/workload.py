@@ -5,7 +5,7 @@
   that pops has an unknown outcome. It is never in the lists twice. It reaches a second client only
   if it was put back, and it is not put back without a fault.
 * R3: Between two reports of a gap, a subscriber receives each acknowledged message exactly once.
-* R4: A command fails only if there is no leader or its session has expired.
+* R4: A command fails only if there is no leader or no disk space, or its session has expired.
 * R5: Once all faults have ended, every command gets its reply, even a slow script whose key is in
   constant use.
 """
@@ -27,6 +27,7 @@ from engine.redis.executor.deliveries import SWEEPS_MAX
 from engine.redis.executor.requests import Result
 from engine.redis.replies import (
     CLUSTER_DOWN,
+    NO_DISK_SPACE,
     NULL_ARRAY,
     OK,
     EncodedReply,
@@ -411,7 +412,7 @@ class RedisClient:
         reply = result if isinstance(result, bytes) else b"".join(cast("list[bytes]", result))
         self._queue.log(self.name, "result", reply)
         commands, self.commands, self.reply = self.commands, (), None
-        if reply == CLUSTER_DOWN or (
+        if reply in (CLUSTER_DOWN, NO_DISK_SPACE) or (
             reply == _NOTHING and (self._is_cancelled or self._has_failed)
         ):
             count_if(traffic.counters, "waits cancelled", reply == _NOTHING)
