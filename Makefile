@@ -106,7 +106,7 @@ sdist: $(RELEASE)/.ready  ## build the source archive in dist/
 wheels: $(RELEASE)/.ready  ## build and test a release's wheels for this platform; on Linux it needs Docker
 	$(RELEASE_PY) -m cibuildwheel --output-dir $(DIST) $(WHEELS_ARGS)
 
-release:  ## make release TAG=v0.5.0: attach the sdist and all wheels in dist/ to a release on GitHub
+release:  ## make release TAG=v0.6.0: attach the sdist and all wheels in dist/ to a release on GitHub
 	$(PYTHON) .ci/release.py "$$TAG" $(DIST)
 
 check-workflows:  ## check the workflows of GitHub; needs actionlint

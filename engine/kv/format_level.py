@@ -12,7 +12,7 @@ and what is new in a level has no effect on any replica before the group has rea
     3      0.3       the effects of Redis commands (`engine.kv.state.effects`), and containers
     4      0.4       consumer groups of streams, ranges of rows in effects, and expiring keys beyond
                      the limit of leases
-    5      0.5       puts with a ttl; a key is missing once its lease has ended
+    5      0.5, 0.6  puts with a ttl; a key is missing once its lease has ended
 
 The level is also the version of the group's snapshots and of the file `member` in each data
 directory, so a release that does not know it opens neither.

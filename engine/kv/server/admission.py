@@ -4,7 +4,7 @@ and within the memory and the disk of the smallest member.
 The leader never refuses a write itself, since the request may be a retry of one that was already
 carried out. Near the quota it *guards* the log entry instead. Before the clients' requests, it
 inserts commands that lower `Limits.state_bytes` of each shard to the space left for that shard;
-after them, it inserts commands that restore the limit. All replicas, of any release, then refuse
+after them, it inserts commands that restore the limit. All replicas then refuse
 the same requests, and only those that need more space. If memory or disk space is short, the entry
 also compacts the event history.
 """

@@ -20,7 +20,7 @@ CONTROLLER_NEEDS_ADMIN = (
     "this key has the role client, but only the admin's key may change the shard controller"
 )
 _SEND_ALONE = commands.TOO_LARGE, "answer"
-"""Answer that makes a client of any release resend the request alone, not batched with others."""
+"""Answer that makes a client resend the request alone, not batched with others."""
 
 
 def _mask(role: str) -> int:
