@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, cast
 
 from engine.redis.executor.requests import Result
-from engine.redis.replies import CLUSTER_DOWN, NULL_ARRAY, encode_reply
+from engine.redis.replies import CLUSTER_DOWN, NO_DISK_SPACE, NULL_ARRAY, encode_reply
 from engine.redis.store.jobs import Job, Pipeline
 from engine.sansio import Nanos
 from engine.testing.simulations.kv.invariants import check_linearizability
@@ -175,7 +175,7 @@ class Consumer:
         history, counters = self._traffic.history, self._cluster.counters
         self._queue.log(self.name, "result", reply)
         words, self.words, self.reply = self.words, (), None
-        if reply == CLUSTER_DOWN or (reply == _NOTHING and self._has_failed):
+        if reply in (CLUSTER_DOWN, NO_DISK_SPACE) or (reply == _NOTHING and self._has_failed):
             history.fail(self.name)
         elif reply.startswith(b"-UNKNOWN") and b"internal error" not in reply:
             history.abandon(self.name)
