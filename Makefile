@@ -64,7 +64,7 @@ test: $(TOOLS)  ## the quick tests of every part: about six minutes on two cores
 	$(PYTEST) --suite quick $(PYTEST_ARGS)
 
 # tests/shared/suites.py has the suites.
-test-clients test-crash test-extras test-instruments test-jobs test-manuals test-spark test-text: $(VENV)/.extras
+test-clients test-crash test-extras test-instruments test-jobs test-manuals test-spark test-stored test-text: $(VENV)/.extras
 test-spark: $(OLD_SPARK)
 test-packaging: $(VENV)/.docs $(VENV)/.extras
 test-redis test-releases: export ENGINE_TEST_COMPILED = 1

@@ -32,7 +32,7 @@ from engine.runtime.system import has_pidfd
 from engine.testing.chaos.keeper import Keeper
 from engine.testing.kill_tests.temporary_store import REDIS_MODULES, REPLICA_MODULES
 
-FOLDERS = ("cli", "kv", "labs", "mapreduce", "redis", "replica", "replicated", "shards", "web")
+FOLDERS = "cli kv labs mapreduce redis replica replicated shards stored web"
 COMMAND_MODULES = "ctypes engine_cmd.main engine.testing.chaos.keeper locale pkgutil"
 JOB_MODULES = f"""{COMMAND_MODULES} engine_cmd.mr.results engine.mapreduce.client
 engine.mapreduce.runners engine.mapreduce.apps.index engine.mapreduce.apps.stream
@@ -88,7 +88,9 @@ def forked_processes(request: pytest.FixtureRequest) -> Iterator[None]:
     programs = mark("forked_programs")
     jobs = partial(_keeper_with, " ".join([JOB_MODULES, *(programs.args if programs else ())]))
     keepers = dict.fromkeys(["mr", *(("-c", "chaos", "bench") if programs else ())], jobs)
-    if any(request.path.is_relative_to(Path(__file__).parents[1] / name) for name in FOLDERS):
+    if any(
+        request.path.is_relative_to(Path(__file__).parents[1] / name) for name in FOLDERS.split()
+    ):
         keepers |= dict.fromkeys(STORE_VERBS, shared_keeper)
     elif request.path.is_relative_to(CRASH_FOLDER):
         keepers = {"crash": partial(_keeper_with, CRASH_MODULES)}

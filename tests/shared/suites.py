@@ -90,7 +90,7 @@ SUITES = {
         "replicas and stores on real processes, under faults",
         """
         kv/locks/test_locked_command kv/processes/ replica/processes/ replicated/test_chaos
-        replicated/test_service runtime/test_shared_clients test_kv_stored_formats
+        replicated/test_service runtime/test_shared_clients
         cli/test_kv_reads project/test_process_leaks
         """,
         "labs store-pages",
@@ -232,6 +232,7 @@ SUITES = {
         "jobs job-pages labs simulations",
         soak_slices=3,
     ),
+    "stored": Suite("the stored data of every release", "stored/", "redis jobs", soak_slices=0),
     "releases": Suite(
         "upgrades from the previous release; needs the history", "releases/", "redis jobs"
     ),
