@@ -84,8 +84,8 @@ class Job:
 
     Class attributes configure the job. `parquet_columns`, `partition_columns` and those that begin
     with `csv_` can also be given as keywords: `class Rows(Job, csv_quote="none")`. Use the keyword
-    for a setting that the job's own methods need too, and keep its value under another name. If
-    they read one of these attributes, other than `csv_delimiter`, the job is refused.
+    for a setting that the job's own methods read too. If they read one that is set in the class
+    body, other than `csv_delimiter`, the job is refused, since it may be the job's own data.
     """
 
     records: ClassVar[str] = "lines"
@@ -285,6 +285,9 @@ class Job:
     def __init__(self, **settings: Any) -> None:
         self.settings: dict[str, Any] = {**type(self).options, **settings}
         """The values of the job's `options`, by name."""
+        for name, value in class_settings(type(self)).items():
+            if name in KEYWORD_SETTINGS and getattr(self, name) is getattr(Job, name):
+                setattr(self, name, value)  # unless the job has data of its own under that name
 
     def map(self, document: str, record: Any) -> Iterator[Pair]:
         """Yield (key, value) pairs for one record.

@@ -131,6 +131,16 @@ def test_keyword_is_a_setting_beside_an_attribute_of_its_name():
         assert output(cls, ROWS) == (["Bern 1"], "")
 
 
+def test_methods_read_the_value_of_a_keyword():
+    def names(self, document, row):
+        yield " ".join(self.csv_columns), 1
+
+    job = subclass(Job, {"csv_columns": ("a", "b")}, records="csv", map=names)
+    assert (job().csv_columns, Job.csv_columns) == (("a", "b"), ())
+    renamed = subclass(job, {"csv_columns": ("name", "town")})
+    assert list(run(renamed, write("a", "Ada,Bern\n"), on="inline")) == [("name town", 1)]
+
+
 def test_other_keywords_reach_a_mixin_or_are_refused():
     class Registered:
         def __init_subclass__(cls, label="", table=""):
