@@ -33,6 +33,7 @@ from engine.mapreduce.handover import FIXED_SEED, digest_variables, needs_fixed_
 from engine.mapreduce.inputs.input_files import STDIN
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.remote.url_names import is_http
+from engine.mapreduce.inputs.spooling import check_stdin_has_data
 from engine.mapreduce.job import Job, Pipeline
 from engine.mapreduce.loading.job_loader import absolute_job_name
 from engine.mapreduce.loading.job_sources import source_checksums
@@ -63,6 +64,7 @@ class StepRecords:
         self._digests = [step_digest(pipeline, step, dict(request.options)) for step in steps]
         self._variables = [digest_variables(request, step) or {} for step in steps]
         self._request, self._steps = request, steps
+        self._has_stdin = any(entry.path == STDIN for entry in inputs)
         self.reason = ""
         """Why `begin` has discarded a finished step, as a clause such as "LIMIT has changed"; "" if
         that is unknown."""
@@ -76,7 +78,7 @@ class StepRecords:
         definition = ascii(absolute_job_name(request.app)).encode() + release
         recorded = folder.read(DEFINITION)
         if not recorded.endswith(release):
-            if recorded and any(entry.path == STDIN for entry in inputs):
+            if recorded:
                 self._check_stdin_is_kept()
             folder.write(DEFINITION, definition)
         elif recorded != definition:
@@ -85,13 +87,17 @@ class StepRecords:
                 "that, or start over with --force."
             )
 
+    def _may_have_read_stdin(self, manifest: dict[str, Any]) -> bool:
+        inputs = manifest["inputs"]  # a digest does not show which inputs the step has read
+        is_listed = isinstance(inputs, str) or any(entry["path"] == STDIN for entry in inputs)
+        return self._has_stdin and is_listed
+
     def _check_stdin_is_kept(self) -> None:
         """Raise RefusedError if a finished step of another release has read standard input."""
         for number in count(1):
             if (manifest := self._folder.finished(f"{self._folder.path}/{number}")) is None:
                 return
-            inputs = manifest["inputs"]  # a digest does not show which inputs the step has read
-            if isinstance(inputs, str) or any(entry["path"] == STDIN for entry in inputs):
+            if self._may_have_read_stdin(manifest):
                 raise stdin_is_gone("The pipeline")
 
     def begin(self, number: int, step: int, inputs: str, manifest: dict[str, Any] | None) -> bool:
@@ -112,6 +118,8 @@ class StepRecords:
         elif record and is_finished:
             is_valid = self._compare_program(number, step, has_same_digest=is_valid)
         if not is_valid:
+            if manifest and self._may_have_read_stdin(manifest):
+                check_stdin_has_data()  # the step's output may be all that is left of the data
             self.discard(number)
             record = [digest, os.urandom(8).hex().encode(), self._sources]
             self._folder.write(name, b" ".join(record))

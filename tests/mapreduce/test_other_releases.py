@@ -181,6 +181,20 @@ def test_finished_work_on_standard_input_is_refused_and_kept(name):
     check_result(name)
 
 
+def test_changed_step_keeps_its_output_until_standard_input_is_given_again():
+    case = CASES["steps-second-stdin"]
+    for name in ("undone", "given"):
+        interrupt(case, Path(name), os.environ | {"RELEASE": __version__})
+        Path(name, "jobs.py").write_text(JOBS.replace("line.split()", "line.strip().split()"))
+    command = *case.command.split(), "--resume"
+    assert "Standard input is empty" in engine(*command, cwd="undone").err
+    Path("undone/jobs.py").write_text(JOBS)
+    assert engine(*command, cwd="undone").code == 0
+    assert engine(*command, code=WITH_DATA, cwd="given").code == 0
+    for name in ("undone", "given"):
+        check_result("steps", Path(name))
+
+
 LATE_JOIN = """
 from engine.mapreduce import JoinJob
 

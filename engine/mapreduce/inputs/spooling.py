@@ -27,6 +27,10 @@ from engine.storage.files import is_disk_full, sync_directory, sync_file
 
 _CHUNK_BYTES = 1 << 20
 _INCOMPLETE = ".part"
+_EMPTY_STDIN = (
+    "Standard input is empty, and no earlier start of the job has saved all of it; give the data "
+    "again."
+)
 
 
 class _SpoolFile(io.BufferedWriter):
@@ -124,10 +128,7 @@ def _write_stream(entry: InputFile, job: Job, file: IO[bytes], resume: bool) -> 
     if entry.path == STDIN:
         _copy_stdin(file)
         if resume and not file.tell():
-            raise UsageError(
-                "Standard input is empty, and no earlier start of the job has saved all of it; "
-                "give the data again."
-            )
+            raise UsageError(_EMPTY_STDIN)
     elif is_store_url(entry.path):
         return _copy_store(entry, job, file)
     else:
@@ -135,6 +136,16 @@ def _write_stream(entry: InputFile, job: Job, file: IO[bytes], resume: bool) -> 
 
         return download(entry.source, file)
     return ""
+
+
+def check_stdin_has_data() -> None:
+    """Wait for the first byte of standard input, without consuming it. Raises UsageError if there
+    is none."""
+    if isinstance(stream := getattr(sys.stdin, "buffer", None), io.BufferedReader):
+        if not os.get_blocking(stream.fileno()):
+            select.select([stream], [], [])
+        if not stream.peek(1):
+            raise UsageError(_EMPTY_STDIN)
 
 
 def _copy_stdin(file: IO[bytes]) -> None:
