@@ -85,7 +85,7 @@ def libraries(monkeypatch):
 
 def test_one_command_prints_the_targets_of_queues(results_of, libraries):
     flags = "--clients", "4", "--workers", "1", "--jobs", "50", "--hashes", "4000"
-    parts, count = ci_or_full(("script,bullmq", 3), ("list,script,celery,bullmq,memory", 7))
+    parts, count = ci_or_full(("script,bullmq", 2), ("list,script,celery,bullmq,memory", 6))
     goals = results_of("queues", *SHORT, *flags, "--parts", parts)["goals"]
     assert len(goals) == count
     assert all(goal["value"] > 0 for goal in goals if goal["at_least"])
