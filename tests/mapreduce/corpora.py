@@ -52,6 +52,13 @@ SEPARATORS = (
 )
 
 Members = list[tuple[str, bytes]]
+KILL_BEFORE_THE_TABLE = """
+import os, sys
+from engine.mapreduce.counting.table_file import TableFile
+from engine_cmd.main import main
+TableFile.write = lambda *_: os.kill(os.getpid(), 9)
+main(sys.argv[1:])
+"""
 
 
 def random_text(rng: Random, count: int) -> str:

@@ -7,6 +7,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from mapreduce.corpora import KILL_BEFORE_THE_TABLE
 from support import WATCHDOG, engine, engine_command, status_after
 
 pytestmark = [pytest.mark.processes, pytest.mark.new_interpreters]
@@ -85,15 +86,6 @@ def test_signal_at_any_point_leaves_only_a_whole_table(texts, number):
         assert code == 128 + number, at
         assert table in ("old", clean[0])
         assert names == ["f.csv"], at
-
-
-KILL_BEFORE_THE_TABLE = """
-import os, sys
-from engine.mapreduce.counting.table_file import TableFile
-from engine_cmd.main import main
-TableFile.write = lambda *_: os.kill(os.getpid(), 9)
-main(sys.argv[1:])
-"""
 
 
 def test_killed_count_is_kept_until_it_is_resumed_with_its_summary(texts):

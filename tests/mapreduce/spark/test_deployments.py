@@ -19,6 +19,7 @@ import pytest
 from code_rules import ROOT
 from documented_examples import blocks_of
 from in_process import InProcess
+from mapreduce.corpora import KILL_BEFORE_THE_TABLE
 from mapreduce.loading import portable
 from mapreduce.orders import JOBS, files_of, write_orders
 from mapreduce.spark import notebook_cells
@@ -277,13 +278,6 @@ def run_with_a_killed_executor(cluster, s3, bucket, command, *flags, **options):
 # --- a count without a shared folder -------------------------------------------------------------
 
 SECRET = "pQ7xW2mZ9kLr4TfB"
-KILL_BEFORE_THE_TABLE = """
-import os, sys
-from engine.mapreduce.counting.table_file import TableFile
-from engine_cmd.main import main
-TableFile.write = lambda *_: os.kill(os.getpid(), 9)
-main(sys.argv[1:])
-"""
 
 
 @contextmanager

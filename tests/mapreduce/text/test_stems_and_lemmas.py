@@ -11,8 +11,15 @@ from pydoc_data.topics import topics
 from random import Random
 
 import pytest
-from mapreduce.corpora import PythonCount, command, counts, cut_small, json_lines, write
-from mapreduce.counting.test_count_faults import KILL_BEFORE_THE_TABLE
+from mapreduce.corpora import (
+    KILL_BEFORE_THE_TABLE,
+    PythonCount,
+    command,
+    counts,
+    cut_small,
+    json_lines,
+    write,
+)
 from support import engine, import_or_skip
 
 from engine.errors import EngineError
