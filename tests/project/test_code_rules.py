@@ -334,7 +334,29 @@ def is_production(path: str) -> bool:
     return python_files("engine")(path) and not path.startswith(NOT_PRODUCTION)
 
 
+RELEASE_NUMBER = re.compile(r"\b(?:[Rr]eleases?|backups of)\s+0\.\d")
+READERS_OF_OLD_DATA = """
+    kernels/shuffle_values kv/part_list mapreduce/finished_output replicated/fingerprint
+    replicated/request_handler replicated/state_machine shards/admin/backup
+    shards/admin/group_records shards/admin/restore_group shards/controller
+    shards/deployments/store_folders shards/group/follower shards/messages shards/registry
+"""
+
+
+def release_numbers(source: Source) -> Found:
+    if source.path.removeprefix("engine/").removesuffix(".py") not in READERS_OF_OLD_DATA.split():
+        for match in RELEASE_NUMBER.finditer(source.text):
+            line = source.text.count("\n", 0, match.start()) + 1
+            yield line, "keep code for an earlier release only if it reads that release's data"
+
+
 RULES = [
+    Rule(
+        "only readers of stored data name a release",
+        python_files("engine", "cmd"),
+        release_numbers,
+        Source("cmd/x.py", 'NAMES = "--out", "--to"  # as in release 0.2\n'),
+    ),
     Rule(
         "no pickle, no asyncio",
         python_files("engine"),
