@@ -19,6 +19,8 @@ from support import WATCHDOG, CommandResult, engine, eventually, is_running
 from engine.kv.admin.cluster_control import current_leader, get_statuses
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import load_cluster
+from engine.kv.format_level import FORMAT_LEVEL
+from engine.kv.upgrade_rule import PREVIOUS_LEVEL
 
 
 class Cluster:
@@ -70,13 +72,15 @@ class Cluster:
         return eventually(lambda: current_leader(self.statuses()), "a leader")
 
     def settle(self) -> int:
-        """Wait until all replicas follow one leader, and return its id."""
+        """Wait until all replicas follow one leader that takes writes, and return its id."""
 
         def agreed_leader() -> int:
             statuses = self.statuses()
             is_complete = len(statuses) == len(load_cluster(self.dir))
             views = {(one.term, one.leader) for one in statuses.values()}
-            return is_complete and len(views) == 1 and current_leader(statuses)
+            leader = is_complete and len(views) == 1 and current_leader(statuses)
+            has_level = leader and dict(statuses[leader].figures)[FORMAT_LEVEL] >= PREVIOUS_LEVEL
+            return has_level and leader
 
         return eventually(agreed_leader, "all replicas to follow one leader")
 

@@ -8,13 +8,14 @@ from types import SimpleNamespace
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
+from kv.fixed_level import FIXED_LEVEL
 
 from engine.kv.format_level import CURRENT_LEVEL, encode_level
 from engine.kv.messages import ClientResponse
 from engine.raft.messages import NOT_LEADER, Appended, Propose, RequestRefused
 from engine.raft.role import Role
 from engine.redis.executor.executor import Executor
-from engine.sansio import NEVER, ReadState
+from engine.sansio import ReadState
 from engine.storage.entries import COMMAND, Entry
 from engine.storage.filesystem import UNLIMITED
 
@@ -46,7 +47,7 @@ class FakeReplica:
         self.request_handler, self.applied_index = handler, 0
         self.posted: list[object] = []
         self._responses: list[tuple[Any, Any]] = []
-        handler.replica, handler.create_executor, handler.levels.due_at = self, Executor, NEVER
+        handler.replica, handler.create_executor, handler.levels = self, Executor, FIXED_LEVEL
         self.raise_level(level)
 
     def raise_level(self, level: int = CURRENT_LEVEL) -> None:

@@ -27,7 +27,7 @@ from engine.raft.messages import Appended, Propose, RequestRefused, WithChunk, W
 from engine.record import Record
 from engine.replica.request_handler import Replica
 from engine.runtime.stderr_log import log_warning
-from engine.sansio import SECOND, Link, Nanos, Send
+from engine.sansio import NEVER, SECOND, Link, Nanos, Send
 from engine.wire.codec import register_message
 
 PAUSE_MIN: Nanos = SECOND // 20
@@ -68,11 +68,13 @@ class NegotiatingHandler(Protocol):
 
 class LevelNegotiation:
     """Raises a group's format level once enough members support it. Every member answers queries in
-    `on_message`, and calls `step` once the time `due_at` is reached."""
+    `on_message`, and calls `step` in the first iteration after the time `due_at`."""
 
     def __init__(self, handler: NegotiatingHandler) -> None:
         self._handler = handler
-        self.due_at: Nanos = 0
+        self._round_at: Nanos = 0
+        self._led_term = 0
+        """Last term in which this member has made a step as the leader."""
         self._reports: dict[int, LevelSupport] = {}
         self._rounds = 0
         """Number of rounds of queries since a member last sent a new answer or reconnected. The
@@ -83,21 +85,35 @@ class LevelNegotiation:
         self._confirmed: tuple[object, int] = (None, 0)
         """Links of the last membership in which all members had reserved a level, and that
         level."""
-        self._has_begun = False
+
+    @property
+    def _is_leader(self) -> bool:
+        raft = self._handler.replica.raft
+        return raft.leader == raft.node_id
+
+    @property
+    def due_at(self) -> Nanos:
+        """Return the time of the next step. A new leader makes one at once."""
+        is_new_leader = self._is_leader and self._led_term != self._handler.replica.raft.term
+        return 0 if is_new_leader else self._round_at
+
+    @property
+    def wake_at(self) -> Nanos:
+        """Return the time at which an idle member must wake up for the next step. Only a leader
+        with a level to raise does so."""
+        is_low = self._handler.store.format_level < CURRENT_LEVEL
+        return self.due_at if is_low and self._is_leader else NEVER
 
     @property
     def holds_writes(self) -> bool:
         """Return whether this member leads a group that must raise its level before it takes
         writes."""
-        handler = self._handler
-        if handler.store.format_level >= PREVIOUS_LEVEL:
-            return False
-        return self._has_begun and handler.replica.raft.leader == handler.replica.raft.node_id
+        return self._handler.store.format_level < PREVIOUS_LEVEL and self._is_leader
 
     def ask_again(self) -> None:
         """Make the next round of queries due at once, because a member may have become
         reachable."""
-        self.due_at = self._rounds = 0
+        self._round_at = self._rounds = 0
 
     def on_message(self, link: Link, message: ReserveLevel | LevelSupport) -> None:
         """Handle another member's query or answer. Raises RefusedError if the group has a format
@@ -120,16 +136,16 @@ class LevelNegotiation:
         the leader, once enough have confirmed a higher level than the group's, return the proposal
         that raises it."""
         replica, store = self._handler.replica, self._handler.store
-        raft, self._has_begun = replica.raft, True
-        is_leader = raft.leader == raft.node_id
+        raft, is_leader = replica.raft, self._is_leader
         if is_leader:
+            self._led_term = raft.term
             self._reserve(max(self._common_level(), store.format_level))
         level = replica.reserved_level
         # Keep asking members that have reserved a lower level than this release supports, since
         # they may have been upgraded meanwhile.
         for member in self._below(CURRENT_LEVEL):
             self._handler.send(raft.membership.links[member], ReserveLevel(level))
-        self.due_at = now + min(PAUSE_MAX, PAUSE_MIN << min(self._rounds, UNANSWERED_MAX))
+        self._round_at = now + min(PAUSE_MAX, PAUSE_MIN << min(self._rounds, UNANSWERED_MAX))
         self._rounds += 1
         if not is_leader:
             return []

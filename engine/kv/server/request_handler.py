@@ -428,6 +428,8 @@ class KvRequestHandler(RequestHandler):
             wakeup = earliest(wakeup, min(due_at, self.deadlines.wake_at))
         if self.executor is not None and self.executor.wake_at != NEVER:
             wakeup = earliest(wakeup, self.executor.wake_at)
+        if (levels_at := self.levels.wake_at) != NEVER:
+            wakeup = earliest(wakeup, levels_at)
         return wakeup
 
     def has_work(self, now: Nanos) -> bool:

@@ -18,7 +18,7 @@ from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.upgrade_rule import PREVIOUS_LEVEL
 from engine.raft.membership import JOINING, VOTER, Configuration, Member, Membership
 from engine.raft.messages import WithChunk, WithEntries
-from engine.sansio import Send, peer
+from engine.sansio import NEVER, Send, peer
 from engine.shards.group.group_snapshot import encode_group, read_snapshot
 from engine.shards.group.group_state import GroupState, split_store
 from engine.shards.group.log_commands import EnableSharding
@@ -142,6 +142,19 @@ def test_follower_asks_the_others_but_reserves_nothing():
     follower.raft.leader = 2
     assert follower.step_after((2, CURRENT_LEVEL, 1)) == ([], asked(1, "234"))
     assert not follower.levels.holds_writes
+
+
+def test_new_leader_steps_at_once_and_wakes_up_until_the_level_has_risen():
+    member = Leader()
+    member.raft.leader, levels = 2, member.levels
+    member.step_after()
+    assert (levels.due_at > 0, levels.wake_at) == (True, NEVER)
+    member.raft.leader = 1
+    assert levels.due_at == levels.wake_at == 0
+    member.step_after()
+    assert 0 < levels.due_at == levels.wake_at < NEVER
+    member.store.apply(encode_level(CURRENT_LEVEL))
+    assert levels.wake_at == NEVER
 
 
 def test_level_of_the_previous_release_stays_until_the_last_member_is_upgraded(monkeypatch):

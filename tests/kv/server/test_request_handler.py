@@ -7,6 +7,7 @@ from typing import Any
 
 import msgpack
 import pytest
+from kv.fixed_level import FIXED_LEVEL
 from kv.machine_requests import apply
 
 from engine.kv import commands
@@ -66,7 +67,7 @@ class Replica:
 def _make_handler() -> tuple[Any, Replica]:
     handler: Any = KvRequestHandler(KvStateMachine(), lambda reason: None)
     handler.replica = replica = Replica()
-    handler.levels.due_at = handler.deadlines.check_at = NEVER
+    handler.levels, handler.deadlines.check_at = FIXED_LEVEL, NEVER
     handler.deadlines.caught_up_term = RaftStatus.term
     return handler, replica
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgpack
 import pytest
+from kv.fixed_level import FIXED_LEVEL
 
 from engine.kernels.checksum import crc32c
 from engine.kv import commands
@@ -61,7 +62,7 @@ class Leader:
     def __init__(self) -> None:
         self.raft, self.environment = RaftStatus(), FakeEnvironment()
         self.handler: Any = KvRequestHandler(KvStateMachine(), lambda why: None)
-        self.handler.replica, self.handler.levels.due_at = self, NEVER
+        self.handler.replica, self.handler.levels = self, FIXED_LEVEL
         self.handler.deadlines.check_at, self.handler.deadlines.caught_up_term = NEVER, 1
         self.sent = self.index = 0
         self.bodies: dict[int, bytes] = {}

@@ -319,6 +319,15 @@ def test_manually_started_replicas_reach_the_leader(tmp_path: Path) -> None:
         assert "need TLS and users" in again.stderr()
 
 
+def test_single_replica_serves_its_first_command(tmp_path: Path) -> None:
+    """No timer of Raft and no status request wakes it up to raise its format level."""
+    flags = "--redis", "0", "--replicas", "1", *FIXED_TIMING
+    with programs(tmp_path) as start, Cluster(start, tmp_path / "store", *flags) as made:
+        (address,) = gateway_addresses(made.supervisor.json()).values()
+        with RawRedisClient(address) as client:
+            assert client.call("incr", "k") == b":1\r\n"
+
+
 def test_added_member_is_found_when_it_leads(tmp_path: Path) -> None:
     """The gateways did not know its ID when they were started."""
     with cluster(tmp_path, "--redis", "0", "--replicas", "1", *FIXED_TIMING) as made:
