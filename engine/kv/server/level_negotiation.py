@@ -202,11 +202,16 @@ class LevelNegotiation:
         links, level = replica.raft.membership.links, replica.reserved_level
         if self._confirmed[0] is links and self._confirmed[1] == level:
             return sends
-        held = [links[member] for member in self._below(level)]
+        held = self._below(level)
         if not held:
             self._confirmed = links, level
-        data = WithEntries, WithChunk
-        return [send for send in sends if send.link not in held or type(send.message) not in data]
+        # Compare IDs, since a member that has lost its disk shares its link with its replacement.
+        return [
+            send
+            for send in sends
+            if not isinstance(data := send.message, (WithEntries, WithChunk))
+            or data.message.to not in held
+        ]
 
     def _log_held_back(self) -> None:
         level = self._handler.replica.reserved_level

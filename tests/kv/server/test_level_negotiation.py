@@ -108,8 +108,9 @@ class Leader:
         return self.levels.step(0), self.sent
 
     def recipients(self, kind=WithEntries):
-        sends = [Send(peer(name), kind(None, 1)) for name in "234"]
-        return "".join(send.link.principal for send in self.levels.hold_back(sends))
+        links = self.raft.membership.links
+        sends = [Send(links[to], kind(SimpleNamespace(to=to), 1)) for to in (2, 3, 4)]
+        return "".join(str(send.message.message.to) for send in self.levels.hold_back(sends))
 
 
 def asked(level, members):
@@ -135,6 +136,14 @@ def test_member_gets_no_data_before_it_has_reserved_the_level(kind):
     assert leader.recipients(kind) == ""
     leader.step_after((2, CURRENT_LEVEL, CURRENT_LEVEL), (3, PREVIOUS_LEVEL - 1, 1))
     assert leader.recipients(kind) == "2"
+
+
+def test_replacement_gets_data_at_the_address_of_a_member_that_never_answered():
+    leader = Leader(CURRENT_LEVEL)
+    links = leader.raft.membership.links
+    links[4] = links[3]
+    leader.step_after((2, CURRENT_LEVEL, CURRENT_LEVEL), (4, CURRENT_LEVEL, CURRENT_LEVEL))
+    assert leader.recipients() == "24"
 
 
 def test_follower_asks_the_others_but_reserves_nothing():
