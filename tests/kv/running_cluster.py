@@ -72,15 +72,13 @@ class Cluster:
         return eventually(lambda: current_leader(self.statuses()), "a leader")
 
     def settle(self) -> int:
-        """Wait until all replicas follow one leader that takes writes, and return its id."""
+        """Wait until all replicas follow one leader, and return its id."""
 
         def agreed_leader() -> int:
             statuses = self.statuses()
             is_complete = len(statuses) == len(load_cluster(self.dir))
             views = {(one.term, one.leader) for one in statuses.values()}
-            leader = is_complete and len(views) == 1 and current_leader(statuses)
-            has_level = leader and dict(statuses[leader].figures)[FORMAT_LEVEL] >= PREVIOUS_LEVEL
-            return has_level and leader
+            return is_complete and len(views) == 1 and current_leader(statuses)
 
         return eventually(agreed_leader, "all replicas to follow one leader")
 
@@ -137,6 +135,7 @@ def complete_status(cluster: str, *flags: str) -> CommandResult:
 def make_slow_put(store: Cluster, key: bytes) -> None:
     """Make a put that a fixed leader logs as slow, by stopping the two followers for a while."""
     leader = store.settle()
+    eventually(lambda: dict(store.statuses()[leader].figures)[FORMAT_LEVEL] >= PREVIOUS_LEVEL)
     own = [replica for replica in load_cluster(store.dir) if replica.id == leader]
     with ThreadPoolExecutor() as pool, Store([own[0].client], timeout=WATCHDOG) as client:
         client.info()  # connects
