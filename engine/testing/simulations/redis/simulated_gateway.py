@@ -8,7 +8,7 @@ running replica of its group instead.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import partial, partialmethod
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -19,8 +19,10 @@ from engine.redis.lua.process import LuaProcess
 from engine.redis.replies import OUTAGES, EncodedReply
 from engine.redis.store import group_connections, request_buffers, task_sessions
 from engine.redis.store.group_connections import GroupConnections, MemberConnections
-from engine.redis.store.jobs import Job, Pipeline
+from engine.redis.store.jobs import Job, Pipeline, Share
 from engine.redis.store.store_access import StoreAccess
+from engine.redis.store.task_frames import TaskFrame
+from engine.redis.store.task_sender import TaskSender
 from engine.sansio import NEVER, Event, LinkChanged, Nanos, Ready, Send, peer
 from engine.testing.simulations.kv.simulated_replica import KvNode, StoreGroup
 from engine.testing.simulator.mutation import Patch, apply_patches
@@ -83,6 +85,7 @@ class SimulatedGateway:
             # Without renewals, a client that does not read looks to the leader like a dead gateway.
             Patch(cast("type", task_sessions), "RENEW_AFTER", lambda _: NEVER),
             Patch(cast("type", group_connections), "ReconnectingDialer", lambda _: self._dial),
+            Patch(TaskSender, "_on_wait_done", lambda old: partialmethod(_observe_cancel, old)),
         )
         replica: Any = self
         if home.handler.is_sharded:
@@ -161,6 +164,16 @@ def _observe(original: Any, pipeline: Pipeline, job: Job, result: Result) -> Any
     if result in OUTAGES:
         pipeline.client.on_attempt_failed()
     return original(pipeline, job, result)
+
+
+def _observe_cancel(
+    sender: TaskSender, original: Any, share: Share, frame: TaskFrame, *outcome: Any
+) -> None:
+    """Report a cancelled command whose outcome is unknown. Its client gets nil, but it may have
+    popped an element, which the leader then puts back."""
+    if not frame.tasks and frame.results is None:
+        cast("Any", share.pipeline.client).on_attempt_failed()
+    original(sender, share, frame, *outcome)
 
 
 def _on_batch(owners: list[Any], calls: list[Any], truncated: list[Any], error: bytes) -> None:
