@@ -309,3 +309,25 @@ def test_pop_beside_other_writes_stays():
     pop_at_gateway_that_dies(store, f"multi;lpop {A};incr {B};exec")
     run_for(store, 5)
     assert length(store) == 3
+
+
+def test_write_whose_session_expires_before_its_answer_arrives_does_not_run_again(store):
+    """The gateway has not learnt that the session timeout was shortened."""
+    store.client.send(f"incr {A}")
+    store.serve(*store.step(TICK), is_lost=True)
+    store.set_limits(session_timeout=SECOND // 10)
+    store.now += SECOND // 5
+    assert store.connect(1).run(f"incr {B}", f"get {A}") == b":1\r\n$1\r\n1\r\n"
+    assert (store.run(), store.client.is_hung_up) == (b"", True)
+    assert store.connect(1).run(f"get {A}") == b"$1\r\n1\r\n"
+
+
+def test_consumer_that_waits_longer_than_the_session_timeout_is_served(store):
+    store.set_limits(session_timeout=5 * FRAME_TIMEOUT)
+    store.run(f"xgroup create {A} g $ mkstream")
+    store.client.send(f"xreadgroup group g c block 0 streams {A} >")
+    for _ in range(30):
+        run_for(store, 1)
+        store.connect(1).run(f"incr {B}")
+    store.connect(1).run(f"xadd {A} 1-0 field value")
+    assert store.run().endswith(b"value\r\n")

@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kv import commands
-from engine.kv.commands import OK
+from engine.kv.commands import OK, SESSION_EXPIRED
 from engine.kv.containers import STREAM
 from engine.kv.state.sessions import EXPIRED, FULL, NEW, REPEATED, STALE
 from engine.kv.state.state_machine import REJECTED_RESPONSES
@@ -131,8 +131,10 @@ class Batch:
             found = FULL
         if found == REPEATED:
             request.answer = state.sessions.answer(request.session)
+        elif found == EXPIRED:
+            request.answer = _pack((SESSION_EXPIRED, self._time - state.sessions.horizon))
         else:
-            request.answer = _pack(REJECTED_RESPONSES.get(found) or REJECTED_RESPONSES[EXPIRED])
+            request.answer = _pack(REJECTED_RESPONSES[found])
         self.settled.append(request)
         return True
 

@@ -16,7 +16,8 @@ digest. The result of a task is one of these:
 * nil if the task was not run, because the batch was full. Later tasks were not run either.
 
 Sessions, sequence numbers and failures are those of `engine.kv.commands`. So a frame runs at most
-once, and a repeated one gets the same results. The kinds of frame are:
+once, and a repeated one gets the same results. `SESSION_EXPIRED` is followed by a duration in
+nanoseconds: no session that was used within that time has expired. The kinds of frame are:
 
 * `WRITES`: the results are recorded in the log, together with the changes.
 * `READS` has no session, and writes nothing.

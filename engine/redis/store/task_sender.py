@@ -182,14 +182,13 @@ class TaskSender:
         self._part.probed_until, self._is_down = 0, error in OUTAGES
         if error == UNKNOWN_OUTCOME:
             self.sessions.on_lost(frame, now)
-        # If an earlier send of this frame had run, its session could not have expired yet, unless
-        # the store's session timeout is very short.
-        is_unused = (
-            self._part.limits.session_timeout > 4 * FRAME_TIMEOUT or frame.unrejected_sends < 2
-        )
-        if not error and frame.answer[0] == SESSION_EXPIRED and is_unused:
-            self.sessions.forget_free()
-            return [None] * len(frame.tasks)
+        if not error and frame.answer[0] == SESSION_EXPIRED:
+            # If an earlier send of this frame had run, its session could not have expired yet,
+            # unless the leader keeps sessions only for a very short time.
+            retention = max(frame.answer[1:], default=0)
+            if frame.unrejected_sends < 2 or retention > 4 * FRAME_TIMEOUT:
+                self.sessions.forget_free()
+                return [None] * len(frame.tasks)
         if not error and frame.answer[0] in (SESSION_EXPIRED, STALE):
             error = UNKNOWN_OUTCOME  # STALE: the leader has put back the elements of its answer
         return [error or encode_error(store_error(tuple(frame.answer)))] * len(frame.tasks)
