@@ -12,7 +12,7 @@ from kv.fixed_level import FIXED_LEVEL
 
 from engine.kv.format_level import CURRENT_LEVEL, encode_level
 from engine.kv.messages import ClientResponse
-from engine.raft.messages import NOT_LEADER, Appended, Propose, RequestRefused
+from engine.raft.messages import DISKS_FULL, NOT_LEADER, Appended, Propose, RequestRefused
 from engine.raft.role import Role
 from engine.redis.executor.executor import Executor
 from engine.sansio import ReadState
@@ -26,6 +26,7 @@ class FakeReplica:
     """Leads its group as long as `raft.leader` is `NODE_ID`. `clients` is its endpoint."""
 
     group, has_backlog, up_seconds, busy_at = 1, False, 0, 0
+    has_full_disks = False
 
     def __init__(
         self,
@@ -66,6 +67,8 @@ class FakeReplica:
         for event in handler.translate_events(events, self.environment.now()):
             if raft.leader != NODE_ID:
                 handler.on_proposal_result(RequestRefused(event.context, NOT_LEADER, raft.leader))
+            elif type(event) is Propose and self.has_full_disks:
+                handler.on_proposal_result(RequestRefused(event.context, DISKS_FULL, 0))
             elif type(event) is Propose:
                 index = self.applied_index + 1
                 handler.on_proposal_result(Appended(event.context, index, raft.term))

@@ -1,4 +1,5 @@
-"""Blocking commands without a leader, and elements whose reply no gateway has passed on."""
+"""Commands without a leader or without an answer, and elements whose reply no gateway has passed
+on."""
 
 from __future__ import annotations
 
@@ -6,7 +7,9 @@ import pytest
 from simulated_store import KEYS, TICK, SimulatedStore
 from support import needs_linux
 
+from engine.kv.messages import EXECUTE
 from engine.redis.executor import requests
+from engine.redis.replies import NO_DISK_SPACE
 from engine.redis.store.in_flight_frame import FRAME_TIMEOUT
 from engine.sansio import SECOND
 
@@ -331,3 +334,18 @@ def test_consumer_that_waits_longer_than_the_session_timeout_is_served(store):
         store.connect(1).run(f"incr {B}")
     store.connect(1).run(f"xadd {A} 1-0 field value")
     assert store.run().endswith(b"value\r\n")
+
+
+def test_full_disks_refuse_a_write_only_if_no_copy_of_it_can_run(store):
+    store.replica.has_full_disks = True
+    assert store.run(f"incr {A}") == NO_DISK_SPACE
+    store.client.send(f"incr {A}")
+    delayed = []
+    while not any(one.mode == EXECUTE for one in delayed):
+        store.serve(*delayed)
+        delayed = store.step(TICK)
+    run_for(store, 1)
+    assert store.client.take_replies() == b""
+    store.replica.has_full_disks = False
+    store.serve(*delayed)
+    assert store.run() == b":1\r\n"

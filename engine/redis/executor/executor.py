@@ -429,8 +429,8 @@ class Executor:
         Its requests and the others queued for its shard are rejected, so that the gateways resend
         them."""
         queue, batch = self._take_proposed(link)
+        queue.forget(batch.taken)  # or they would be rejected twice, and gateways count rejections
         requests = [*batch.taken, *queue.take_all()]
-        queue.forget(requests)
         self._handler.reply_rejected(_origins(requests), reason, leader, unknown=unknown)
 
     def _fail(self, queue: ShardQueue, batch: Batch, result: Sequence[object]) -> None:
