@@ -1,4 +1,4 @@
-# Every target sets up what it needs: Python >= 3.11, a C compiler and the package registries.
+# Every target sets up what it needs: Python >= 3.14, a C compiler and the package registries.
 PYTHON ?= python3
 VENV := .venv
 PY := $(VENV)/bin/python
@@ -43,9 +43,9 @@ $(VENV)/.tools $(VENV)/.extras $(VENV)/.docs: pyproject.toml $(CONSTRAINTS) | $(
 TOOLS := $(VENV)/.ready $(VENV)/.tools
 
 # The oldest Spark that jobs run on, in a folder that its tests put first in PYTHONPATH.
-OLD_SPARK := $(VENV)/spark-3.5
+OLD_SPARK := $(VENV)/spark-4.0
 $(OLD_SPARK): | $(VENV)/.ready
-	$(PY) -m pip install --quiet --no-compile --upgrade --target $@.new pyspark==3.5.10
+	$(PY) -m pip install --quiet --no-compile --upgrade --target $@.new pyspark==4.0.6
 	mv $@.new $@
 
 kernels: $(VENV)/.ready  ## rebuild the compiled loops after editing ext/ or a module of ext/typed/modules.txt
@@ -131,7 +131,7 @@ newest:  ## test and lint the last commit with the newest release of every tool
 # In an environment of its own, which shares the kernels of .venv through its editable installation.
 # Tests that need a package of another extra are skipped.
 LOWEST := build/lowest
-LOWEST_EXTRAS ?= test zstd lua parquet remote
+LOWEST_EXTRAS ?= test lua parquet remote
 LOWEST_TESTS ?= $(addprefix tests/,project/test_minimal_python.py wire/test_endpoint.py kernels/shuffle/test_shuffle_types.py \
 	redis/test_lua_replies.py $(addprefix mapreduce/,outputs/test_output_formats.py \
 	inputs/test_decoding.py inputs/test_record_types.py inputs/test_remote_files.py))
@@ -153,7 +153,7 @@ compat:  ## make compat PYTHON=python3.14t: build and test the last commit with 
 	git clone --quiet . $(COMPAT)
 	$(PYTHON) -m venv $(COMPAT)/$(VENV)
 	cd $(COMPAT) && ENGINE_CFLAGS=-O0 $(PY) -m pip install --quiet --prefer-binary \
-		--editable '.[zstd]' pytest pytest-xdist pytest-timeout hypothesis cython setuptools
+		--editable . pytest pytest-xdist pytest-timeout hypothesis cython setuptools
 	cd $(COMPAT) && CI= $(SUPERVISED) $(PY) -m pytest -n $(WORKERS) --dist loadscope --timeout 600 $(COMPAT_TESTS) $(PYTEST_ARGS)
 
 # Measured as users have it: installed from a wheel, not from the clone. PEERS=all also installs the

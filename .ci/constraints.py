@@ -1,7 +1,6 @@
 """Write constraints.txt: the exact versions of all that the tests, linters and builds install.
 
-Run with the Python of a virtual environment that has the versions to keep. A package that only
-another supported version of Python needs keeps its line.
+Run with the Python of a virtual environment that has the versions to keep.
 """
 
 from __future__ import annotations
@@ -20,7 +19,6 @@ ROOT = Path(__file__).resolve().parents[1]
 FILE = ROOT / "constraints.txt"
 HEADER = "# Exact versions of the tools, written by .ci/constraints.py. CONTRIBUTING.md says how.\n"
 EXTRAS = ("test", "test-extras", "lint", "build", "wheel", "docs")
-PYTHONS = ("3.11.0", "3.12.0", "3.13.0")
 
 
 def direct_requirements() -> list[Requirement]:
@@ -32,29 +30,26 @@ def direct_requirements() -> list[Requirement]:
 
 
 def all_requirements() -> Iterator[Requirement]:
-    """Yield the direct requirements and theirs in turn, for each supported version of Python."""
-    for python in PYTHONS:
-        environment = {"python_full_version": python, "python_version": python.rpartition(".")[0]}
-        seen = set()
-        waiting = [(one, "") for one in direct_requirements()]
-        while waiting:
-            requirement, extra = waiting.pop()
-            marker = requirement.marker
-            if marker and not marker.evaluate(environment | {"extra": extra}):
-                continue
-            yield requirement
-            for wanted in ("", *requirement.extras):
-                key = (canonicalize_name(requirement.name), wanted)
-                if key not in seen:
-                    seen.add(key)
-                    waiting += [(one, wanted) for one in _requirements_of(requirement.name)]
+    """Yield the direct requirements and theirs in turn."""
+    seen = set()
+    waiting = [(one, "") for one in direct_requirements()]
+    while waiting:
+        requirement, extra = waiting.pop()
+        if requirement.marker and not requirement.marker.evaluate({"extra": extra}):
+            continue
+        yield requirement
+        for wanted in ("", *requirement.extras):
+            key = (canonicalize_name(requirement.name), wanted)
+            if key not in seen:
+                seen.add(key)
+                waiting += [(Requirement(one), wanted) for one in _requires(requirement.name)]
 
 
-def _requirements_of(package: str) -> list[Requirement]:
+def _requires(package: str) -> list[str]:
     try:
-        return [Requirement(line) for line in requires(package) or ()]
+        return requires(package) or []
     except PackageNotFoundError:
-        return []  # only another version of Python needs it
+        return []  # of an extra that is not installed here
 
 
 def read_versions(text: str) -> dict[str, str]:

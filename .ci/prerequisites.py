@@ -9,7 +9,7 @@ import sys
 import sysconfig
 from importlib.util import find_spec
 
-OLDEST_PYTHON = (3, 11)
+OLDEST_PYTHON = (3, 14)
 
 
 def missing() -> str:
@@ -18,7 +18,7 @@ def missing() -> str:
         return "it needs POSIX processes, signals and ipc sockets: use Linux, macOS or WSL 2."
     if sys.version_info[:2] < OLDEST_PYTHON:
         found = sys.version.split()[0]
-        return f"it needs Python 3.11 or later, not {found}: make PYTHON=python3.12 …"
+        return f"it needs Python 3.14 or later, not {found}: make PYTHON=python3.14 …"
     if find_spec("venv") is None or find_spec("ensurepip") is None:
         return "Python's venv is missing: on Debian and Ubuntu, apt install python3-venv."
     header = os.path.join(sysconfig.get_path("include"), "Python.h")

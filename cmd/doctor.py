@@ -17,8 +17,6 @@ from engine_cmd.flags import Parser, print_json
 
 OK, WARN, FAIL = "OK", "WARN", "FAIL"
 
-OLDEST_PYTHON = (3, 11)
-
 MEMORY_PER_WORKER = 512 << 20
 """Bytes of memory that a worker takes by default, on a machine that has this much for each core."""
 FREE_DISK_MIN = 1 << 30
@@ -83,8 +81,6 @@ def python_version() -> Finding:
         found += ", free-threaded"
     if platform.python_implementation() != "CPython":
         return Finding(FAIL, found, "use CPython: the kernels are built for it")
-    if sys.version_info[:2] < OLDEST_PYTHON:
-        return Finding(FAIL, found, "use Python 3.11 or later")
     return Finding(OK, found)
 
 
@@ -151,16 +147,13 @@ def extras() -> Finding:
     from engine.extras import PACKAGES, install_command
     from engine_cmd.installation import installed_version, is_too_old, package_of
 
-    wanted = dict(PACKAGES)
-    if sys.version_info >= (3, 14):
-        del wanted["zstd"]  # the standard library has it
-    requirements = dict.fromkeys(one for extra in wanted.values() for one in extra)
+    requirements = dict.fromkeys(one for extra in PACKAGES.values() for one in extra)
     if old := list(filter(is_too_old, requirements)):
         found = ", ".join(f"{package_of(one)} {installed_version(one)}" for one in old)
         return Finding(WARN, f"too old: {found}", install_command(*old))
     missing = [
         f"for {name}: {install_command(*lacking)}"
-        for name, extra in wanted.items()
+        for name, extra in PACKAGES.items()
         if (lacking := [one for one in extra if installed_version(one) is None])
     ]
     if missing:

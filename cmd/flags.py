@@ -90,7 +90,7 @@ class Parser(argparse.ArgumentParser):
     the manual."""
 
     def __init__(self, **options: Any) -> None:
-        kept = {"formatter_class": _HelpFormatter, "allow_abbrev": False}
+        kept = {"formatter_class": _HelpFormatter, "allow_abbrev": False, "color": False}
         super().__init__(**{**kept, **options})
 
     def error(self, message: str) -> NoReturn:

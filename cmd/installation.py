@@ -11,13 +11,13 @@ from importlib import import_module
 
 from engine.extras import install_command
 
-REQUIRED = {"pyzmq>=26": "zmq", "msgpack>=1.1": "msgpack", "psutil>=5.9": "psutil"}
+REQUIRED = {"pyzmq>=27.0.2": "zmq", "msgpack>=1.1.2": "msgpack", "psutil>=6": "psutil"}
 """The packages that engine cannot run without, as in pyproject.toml, each with the name of the
 module to import."""
 ZMQ_BACKEND = "zmq.backend.cython._zmq"
 """The private module of pyzmq through which engine's compiled code finds the functions of
 libzmq."""
-TESTED_PYZMQ = "pyzmq>=26,<28"
+TESTED_PYZMQ = "pyzmq>=27.0.2,<28"
 
 
 def package_of(requirement: str) -> str:

@@ -288,7 +288,7 @@ def exit_process(code: int) -> NoReturn:
             continue
         try:
             stream.flush()
-        except (OSError, ValueError):  # the reader closed the pipe, or there is no such stream
+        except OSError, ValueError:  # the reader closed the pipe, or there is no such stream
             code = code or BROKEN_PIPE
     if code == INTERRUPTED:
         import signal

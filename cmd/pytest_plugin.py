@@ -82,7 +82,7 @@ def engine_crash(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Cras
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """Add the seed and the logs of each store among the fixtures to the report of a failure."""
     outcome = yield
     module = sys.modules.get("engine.testing.kill_tests.temporary_store")

@@ -16,7 +16,7 @@ from typing import IO, Any, BinaryIO, cast
 from engine.bounded_input import over_limit
 from engine.closeable import Closeable
 from engine.errors import JobFailed, RefusedError, UsageError
-from engine.mapreduce.inputs.decoding.compression import DamagedInput
+from engine.mapreduce.inputs.decoding.decompression import DamagedInput
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.decoding.text_encodings import detect_encoding
 from engine.mapreduce.inputs.decoding.unpacking import OpenInput, Unpacker

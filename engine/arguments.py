@@ -56,7 +56,7 @@ def as_seconds(value: Any, name: str) -> float:
         seconds = float(value if is_number else value.total_seconds())
     except OverflowError:
         seconds = float("inf" if value > 0 else "-inf")
-    except (AttributeError, TypeError, ValueError):
+    except AttributeError, TypeError, ValueError:
         seconds = float("nan")
     if seconds != seconds:
         raise invalid_argument(name, "a number of seconds", value)
@@ -74,7 +74,7 @@ def as_flag(value: Any, name: str) -> bool:
     NumPy array."""
     try:
         return bool(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise invalid_argument(name, "True or False", value) from None
 
 

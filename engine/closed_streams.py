@@ -34,7 +34,7 @@ def is_stdin_closed() -> bool:
         os.read(sys.stdin.fileno(), 0)
     except OSError as error:
         return error.errno == errno.EBADF
-    except (AttributeError, ValueError):  # None, closed by the program, or an object of its own
+    except AttributeError, ValueError:  # None, closed by the program, or an object of its own
         return sys.stdin is None or getattr(sys.stdin, "closed", False)
     return False
 

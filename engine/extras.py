@@ -8,11 +8,10 @@ import sys
 from engine.terminal import command_line
 
 PACKAGES = {
-    "zstd": ("backports.zstd>=1.0",),
-    "deflate64": ("inflate64>=1.0",),
-    "lua": ("lupa>=2.4",),
+    "deflate64": ("inflate64>=1.0.4",),
+    "lua": ("lupa>=2.6",),
     "redis": ("redis>=5",),
-    "parquet": ("pyarrow>=15",),
+    "parquet": ("pyarrow>=22",),
     "text": (
         "icu4py>=1.2",
         "stopwords>=1.0.2",
@@ -22,10 +21,10 @@ PACKAGES = {
         "pypdfium2>=5.16",
         "pysubs2>=1.8",
         "pyromark>=0.10.3",
-        "pystemmer>=3",
+        "pystemmer>=3.1",
     ),
     "remote": ("fsspec[http]>=2025.10", "s3fs>=2025.10"),
-    "spark": ("pyspark>=3.5,<5", "pyarrow>=15", "pandas>=2.2,<3"),
+    "spark": ("pyspark>=4,<5", "pyarrow>=22", "pandas>=2.3.3,<3"),
 }
 """The packages that each optional feature (an extra in pyproject.toml) needs. Error messages advise
 installing these packages by name, and not as an extra of engine, since a package index may have

@@ -34,7 +34,7 @@ else:
                 setattr(cls, name, _tuplegetter(index, ""))
             construct_natively(cls)  # some loops would spend half their time creating records
 
-        def __new__(cls, /, *values: Any, **named: Any) -> "Record":
+        def __new__(cls, /, *values: Any, **named: Any) -> Record:
             return tuple.__new__(cls, cls._complete(values, named))
 
         @classmethod
@@ -54,10 +54,10 @@ else:
             return full
 
         @classmethod
-        def _make(cls, values: Any) -> "Record":
+        def _make(cls, values: Any) -> Record:
             return cls(*values)
 
-        def _replace(self, **named: Any) -> "Record":
+        def _replace(self, **named: Any) -> Record:
             values = [named.pop(name, was) for name, was in zip(self._fields, self, strict=True)]
             if named:
                 raise TypeError(f"{type(self).__name__} has no {', '.join(named)}")

@@ -8,23 +8,21 @@ subclasses that know which servers to contact and what an answer means.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageError
 from engine.record import Record
 from engine.sansio import SECOND, Event, Link, LinkChanged, Nanos, Ready, Received, Send, peer
 
-Answer = TypeVar("Answer")
 
-
-class Outcome(Record, Generic[Answer]):
+class Outcome[Answer](Record):
     """Result of a call: an answer, or None and the error that the caller gets."""
 
     answer: Answer
     error: EngineError | None = None
 
 
-class RetryingCall(Generic[Answer]):
+class RetryingCall[Answer]:
     """A client request that is sent repeatedly, until it is answered or `timeout` has passed since
     the first `step`.
 

@@ -61,7 +61,7 @@ def terminal_width(stream: TextIO | None) -> int | None:
         return None
     try:
         return os.get_terminal_size(stream.fileno()).columns or DEFAULT_WIDTH
-    except (AttributeError, OSError, ValueError):  # a program may have set any object as stream
+    except AttributeError, OSError, ValueError:  # a program may have set any object as stream
         return None
 
 

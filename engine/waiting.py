@@ -12,14 +12,14 @@ from engine.static_typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import TypeVar
 
-    T = TypeVar("T")
 
 POLL_SECONDS = 0.05
 
 
-def wait_until(condition: Callable[[], T], timeout: float | None, poll: float = POLL_SECONDS) -> T:
+def wait_until[T](
+    condition: Callable[[], T], timeout: float | None, poll: float = POLL_SECONDS
+) -> T:
     """Call `condition` every `poll` seconds, and return its first true result, or its last false
     one after `timeout` seconds. None waits without limit."""
     deadline = Deadline(timeout, poll)

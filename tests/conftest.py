@@ -15,7 +15,6 @@ import os
 import shutil
 import signal
 import sys
-import tarfile
 import tempfile
 import uuid
 from collections.abc import Generator, Iterator
@@ -55,10 +54,6 @@ hypothesis.settings.register_profile(
     print_blob=True,
 )
 hypothesis.settings.load_profile("untimed")
-
-if not hasattr(tarfile, "data_filter"):  # Python 3.11.2 of Debian 12; the archives are our own
-    _extract = tarfile.TarFile.extractall
-    tarfile.TarFile.extractall = lambda archive, path, **_: _extract(archive, path)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -271,7 +266,7 @@ def find_leftover_processes() -> list[psutil.Process]:
                 and process.environ().get(RUN_VARIABLE) == os.environ[RUN_VARIABLE]
             ):
                 found[process.pid] = process
-        except (psutil.AccessDenied, psutil.NoSuchProcess, psutil.ZombieProcess):
+        except psutil.AccessDenied, psutil.NoSuchProcess, psutil.ZombieProcess:
             continue  # of another user, or ended
     return [
         p

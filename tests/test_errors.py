@@ -78,7 +78,7 @@ def test_every_exception_survives_pickle_and_copy() -> None:
         for copier in COPIERS:
             try:
                 assert described(copier(error)) == described(error)
-            except (AssertionError, TypeError, ValueError):
+            except AssertionError, TypeError, ValueError:
                 broken.add(f"{kind.__module__}.{kind.__name__}")
     assert not broken, "these need `__reduce__ = reduce_exception`"
 

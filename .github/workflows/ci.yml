@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 150
     container:
-      image: buildpack-deps:bookworm  # Debian 12 with git and a compiler
+      image: python:3.14-bookworm  # Debian 12 with git and a compiler
       # Tests create namespaces and mounts, and need an init process that reaps orphans.
       options: --privileged --init --shm-size 2g
     steps:
@@ -29,6 +29,9 @@ jobs:
         with:
           go-version: stable
           cache: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: git config --system --add safe.directory '*'
       - run: .ci/run
 
@@ -41,5 +44,5 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: make test

@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from statistics import median
-from typing import TypeVar
 
 import psutil
 
@@ -27,7 +26,6 @@ from engine.runtime.system import CAN_PIN
 from engine.web.plots import format_number
 from harness.targets import Target
 
-T = TypeVar("T")
 Costs = Sequence[Sequence[float]]
 """Measured costs, with one row for each round: the cost with this build, followed by that with the
 other build if there is one."""
@@ -58,7 +56,7 @@ def pin(pids: Iterable[int], turn: int) -> None:
                     os.sched_setaffinity(thread.id, {duet_core(turn)})
 
 
-def duet(measure: Callable[[T], float], sides: Sequence[T], turn: int) -> list[float]:
+def duet[T](measure: Callable[[T], float], sides: Sequence[T], turn: int) -> list[float]:
     """Call `measure` for all `sides`, the builds to compare, at the same time, and return the
     results in their order. On a system that cannot pin them to one core, measure one after the
     other."""

@@ -18,15 +18,14 @@ import zipfile
 import zlib
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from compression import zstd
 from contextlib import contextmanager
-from importlib import import_module
 from itertools import islice
 from pathlib import Path
 from typing import IO, Any
 
 from harness.workload import progress
 
-from engine.mapreduce.outputs.output_formats import ZSTD_MODULE
 from jobs import inputs
 from jobs.competitors import Inputs
 from jobs.expected_output import WORD, multiply_counts
@@ -128,7 +127,6 @@ def compressing(path: Path) -> Iterator[IO[bytes]]:
         with fast_gzip.open(path, "wb", DEFLATE_LEVEL) as file:
             yield file
     else:
-        zstd = import_module(ZSTD_MODULE)
         options = {zstd.CompressionParameter.checksum_flag: 1}  # as the command `zstd` writes it
         with zstd.open(path, "wb", options=options) as file:
             yield file

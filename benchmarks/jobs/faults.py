@@ -234,7 +234,7 @@ def read_job_state(out: Path, copy: Path, splits: int) -> JobState | None:
     copy of the journal, because opening a journal may truncate it."""
     try:
         journal, records = Journal.open(str(shutil.copy(out / ".job" / "journal", copy)))
-    except (OSError, EngineError):
+    except OSError, EngineError:
         return None
     journal.close()
     if not records:

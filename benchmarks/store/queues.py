@@ -33,7 +33,7 @@ from hashlib import sha1
 from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import psutil
 from harness.targets import Target
@@ -45,7 +45,6 @@ from engine.waiting import wait_until
 from store import queue_failover
 from store.servers.base import PEERS, VALUE_BYTES, WAIT_SECONDS, build_c, cpu_of, free_ports
 
-T = TypeVar("T")
 Options = argparse.Namespace
 PINS = HERE.parent / "tests" / "redis" / "programs"
 VALUE = "v" * VALUE_BYTES
@@ -123,7 +122,7 @@ def servers(options: Options, work: Path, *, replicated: bool) -> Iterator[list[
         yield [Server(store.redis_ports[used], store.pids()), redis]
 
 
-def in_turns(pair: list[Server], rounds: int, measure: Callable[[Server], T]) -> list[list[T]]:
+def in_turns[T](pair: list[Server], rounds: int, measure: Callable[[Server], T]) -> list[list[T]]:
     """Measure the servers alternately for `rounds` rounds, and return each server's results. A
     server is emptied before each measurement."""
     results: dict[int, list[T]] = {server.port: [] for server in pair}

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import product
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from engine.bench.store_search import RateSearch
 from engine.bench.store_workload import CONNECTIONS, DISTRIBUTIONS, MIXES, RATE_MAX
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from engine.bench.store_target import Target
     from engine.testing.kill_tests.temporary_store import TemporaryStore
 
-T = TypeVar("T")
 
 DESCRIPTION = """\
 Put load on a temporary store, your own store or a Redis server, and print throughput and latencies.
@@ -85,7 +84,7 @@ def add_arguments(parser: Parser) -> None:
     connection_flags(parser, "")
 
 
-def _list_of(parse: Callable[[str], T]) -> Callable[[str], list[T]]:
+def _list_of[T](parse: Callable[[str], T]) -> Callable[[str], list[T]]:
     return lambda text: list(dict.fromkeys(parse(word.strip()) for word in text.split(",")))
 
 

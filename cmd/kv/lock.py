@@ -74,7 +74,7 @@ def _hold(flags: Namespace, command: list[str]) -> int:
             elif not command:
                 print_lines(str(token), flush=True)
             return holder.run_locked(lock)
-        except (KeyboardInterrupt, OSError):
+        except KeyboardInterrupt, OSError:
             lock.abandon()
             raise
 

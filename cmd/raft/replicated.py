@@ -185,9 +185,10 @@ def _parse_arguments(
 ) -> tuple[list[object], dict[str, object]]:
     """Convert the words of a command line to positional and keyword arguments for `method`,
     following its annotations. Raises UsageError if they do not fit its signature."""
-    from inspect import formatannotation, signature
+    from inspect import formatannotation
 
     from engine.replicated.text_values import annotation_of, from_text
+    from engine.signatures import signature
 
     function = getattr(definition.cls, method)
     expected = signature(function)

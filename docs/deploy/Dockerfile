@@ -1,10 +1,10 @@
 # Build the image in the root of the repository:
 #   docker build -f docs/deploy/Dockerfile -t engine-kv .
-FROM python:3.13 AS build
+FROM python:3.14 AS build
 COPY . /source
 RUN python -m venv /opt/engine && /opt/engine/bin/pip install --no-cache-dir '/source[lua]'
 
-FROM python:3.13-slim
+FROM python:3.14-slim
 COPY --from=build /opt/engine /opt/engine
 ENV PATH=/opt/engine/bin:$PATH
 RUN groupadd --gid 10001 engine && useradd --uid 10001 --gid 10001 engine \

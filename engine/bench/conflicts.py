@@ -66,8 +66,7 @@ class Footprint:
         for file in process.open_files():
             is_written = getattr(file, "mode", "r") != "r"
             self._add_file(file.path, is_written or holds_write_lock(process.pid, file.fd))
-        method = "net_connections" if psutil.version_info >= (6,) else "connections"
-        for connection in getattr(process, method)("tcp"):
+        for connection in process.net_connections("tcp"):
             if connection.status == psutil.CONN_LISTEN:
                 self._add(f"the port {connection.laddr.port}", is_exclusive=True)
 

@@ -178,7 +178,7 @@ def from_json(value: Any, name: str) -> Report:
         return Report(
             str(value["kind"]), str(value["title"]), settings, machine, cases, [], warnings, []
         )
-    except (AttributeError, KeyError, OverflowError, TypeError, ValueError):
+    except AttributeError, KeyError, OverflowError, TypeError, ValueError:
         raise UsageError(f"{name} is not the result of a benchmark: {advice}.") from None
 
 

@@ -19,7 +19,6 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TypeVar
 
 import psutil
 
@@ -32,7 +31,6 @@ from engine.runtime.system import (
     proportional_memory_of,
 )
 
-T = TypeVar("T")
 Watch = Callable[[psutil.Process], float | None]
 """Observer that is called repeatedly during a run. It receives the launcher process, whose child is
 the measured command, and returns the seconds until its next call."""
@@ -258,7 +256,7 @@ def _foreign_seconds() -> float:
     return float(busy - sum(os.times()[:4]))
 
 
-def rotated(items: Sequence[T], turn: int) -> list[T]:
+def rotated[T](items: Sequence[T], turn: int) -> list[T]:
     """Return `items` rotated left by `turn`, as the order for that round. The order changes so that
     no program always runs right after the heaviest one, which may leave the disk busy."""
     first = turn % len(items)

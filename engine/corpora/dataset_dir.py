@@ -38,7 +38,7 @@ def read_manifest(folder: str) -> dict[str, Any] | None:
     try:
         with open(os.path.join(folder, MANIFEST), "rb") as file:
             manifest = parse_json(read_limited(file, MANIFEST_BYTES_MAX, file.name))
-    except (OSError, ValueError, UsageError):
+    except OSError, ValueError, UsageError:
         return None
     return manifest if isinstance(manifest, dict) else None
 

@@ -169,7 +169,7 @@ def _existing_result(to: str, arguments: dict[str, Any]) -> Generated | None:
                 return None
         exact, folded = Counts(**manifest["exact"]), Counts(**manifest["folded"])
         words = int(manifest["words"])
-    except (OSError, KeyError, TypeError, ValueError):
+    except OSError, KeyError, TypeError, ValueError:
         return None
     return Generated(to, manifest["files"], arguments["size"], words, exact, folded, 0.0, True)
 

@@ -77,7 +77,7 @@ def _published(base: str, edition: Edition) -> tuple[str, str]:
         dist = metadata["versions"][version]["dist"]
         url, value = str(dist["tarball"]), str(dist.get("integrity") or "")
         shasum = str(dist.get("shasum") or "")
-    except (download.Missing, ValueError, KeyError, TypeError, AttributeError):
+    except download.Missing, ValueError, KeyError, TypeError, AttributeError:
         return "", ""  # a plain folder of tarballs: the catalogue's integrity value decides
     if not integrity.strongest_hashes(value)[0]:
         value = integrity.from_shasum(shasum) if shasum else ""

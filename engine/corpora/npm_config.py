@@ -125,6 +125,6 @@ def run_npm(*arguments: str, folder: str | None = None, registry_url: str = "") 
             text=True,
             timeout=NPM_SECONDS,
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return ""
     return done.stdout.strip() if done.returncode == 0 else ""

@@ -17,11 +17,10 @@ caller must parse the block with that module. The functions release the GIL.
 """
 
 from collections.abc import Iterable, Sequence
-from typing import TypeAlias
 
 from _typeshed import ReadableBuffer
 
-_FieldText: TypeAlias = tuple[bytes, Sequence[int], int, int]
+type _FieldText = tuple[bytes, Sequence[int], int, int]
 
 def json_field(
     data: ReadableBuffer, path: tuple[str, ...], separator: bytes, as_label: bool = False

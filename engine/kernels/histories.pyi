@@ -9,18 +9,16 @@ legal, and which state follows.
 """
 
 from collections.abc import Callable, Iterable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from engine.kernels.linearizability import PrefixTree
-
-_Operation = TypeVar("_Operation", bound=tuple[Any, ...])
 
 VERSION_MAX: int
 """Highest version that a `put` may name in the model "versioned"."""
 NO_ARGUMENT: tuple[Any, ...]
 """The values of an operation's `argument` which mean that it has none."""
 
-class TypeCache(Generic[_Operation]):
+class TypeCache[Operation: tuple[Any, ...]]:
     """Speeds up the validation of a history: once `validate` has accepted an operation, it is not
     called again for similar ones.
 
@@ -29,23 +27,29 @@ class TypeCache(Generic[_Operation]):
     nothing else. The empty string counts as a type of its own.
     """
 
-    def __init__(self, validate: Callable[[_Operation], str]) -> None: ...
-    def problem(self, operation: _Operation) -> str:
+    def __init__(self, validate: Callable[[Operation], str]) -> None: ...
+    def problem(self, operation: Operation) -> str:
         """Return why an operation is invalid, or ""."""
 
-def group_by_key(operations: Iterable[_Operation]) -> dict[str, tuple[_Operation, ...]]:
+def group_by_key[Operation: tuple[Any, ...]](
+    operations: Iterable[Operation],
+) -> dict[str, tuple[Operation, ...]]:
     """Group operations by their key, and return a dict whose keys are sorted. The operations of
     each key keep their order."""
 
-def times(operations: tuple[_Operation, ...]) -> tuple[list[int], list[int | None]]:
+def times[Operation: tuple[Any, ...]](
+    operations: tuple[Operation, ...],
+) -> tuple[list[int], list[int | None]]:
     """Return two lists: the time at which each operation was called, and the time at which it
     returned, or None if it did not."""
 
-def register_steps(operations: tuple[_Operation, ...]) -> bytes:
+def register_steps[Operation: tuple[Any, ...]](operations: tuple[Operation, ...]) -> bytes:
     """Encode the operations on a register (read, write, compare-and-set) as the input `steps` of
     `linearizability.search`."""
 
-def append_steps(operations: tuple[_Operation, ...], tree: PrefixTree) -> tuple[bytes, list[bytes]]:
+def append_steps[Operation: tuple[Any, ...]](
+    operations: tuple[Operation, ...], tree: PrefixTree
+) -> tuple[bytes, list[bytes]]:
     """Encode the operations on a string (get, put, append) as the input `steps` of
     `linearizability.search`.
 
@@ -53,7 +57,7 @@ def append_steps(operations: tuple[_Operation, ...], tree: PrefixTree) -> tuple[
     The strings that the gets have returned are added to `tree`.
     """
 
-def versioned_steps(operations: tuple[_Operation, ...]) -> bytes:
+def versioned_steps[Operation: tuple[Any, ...]](operations: tuple[Operation, ...]) -> bytes:
     """Encode the operations on a key that has a value and a version, as the input `steps` of
     `linearizability.search`.
 
@@ -61,6 +65,6 @@ def versioned_steps(operations: tuple[_Operation, ...]) -> bytes:
     Raises ValueError if a version is out of range.
     """
 
-def lock_steps(operations: tuple[_Operation, ...]) -> bytes:
+def lock_steps[Operation: tuple[Any, ...]](operations: tuple[Operation, ...]) -> bytes:
     """Encode the operations on a lock (acquire, release) as the input `steps` of
     `linearizability.search`."""

@@ -4,15 +4,13 @@ It creates tuples with the fields of `engine.verify.history.Operation`, in that 
 """
 
 from types import NotImplementedType
-from typing import Any, Generic, TypeVar
+from typing import Any
 
-_Operation = TypeVar("_Operation", bound=tuple[Any, ...])
-
-class LineParser(Generic[_Operation]):
+class LineParser[Operation: tuple[Any, ...]]:
     """Fast parser for the ordinary, valid lines of a history file. Only one thread may use it."""
 
-    def __init__(self, operation_class: type[_Operation]) -> None: ...
-    def parse(self, line: str | bytes) -> _Operation | NotImplementedType | None:
+    def __init__(self, operation_class: type[Operation]) -> None: ...
+    def parse(self, line: str | bytes) -> Operation | NotImplementedType | None:
         """Return the operation in one line of a history, or None if its outcome is "fail".
 
         Returns NotImplemented if the general parser in Python must handle the line: it is invalid

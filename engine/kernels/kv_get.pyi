@@ -2,11 +2,8 @@
 gets (`ext/store/kv_get.pyx`)."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from engine.kernels.key_table import OrderedHashTable
-
-Link = TypeVar("Link")
 
 def execute_gets(
     frame: bytes,
@@ -24,7 +21,7 @@ def execute_gets(
     `is_expired` returns True for its lease. That function must not change the table.
     """
 
-def read_shards(
+def read_shards[Link](
     requests: list[tuple[Link, bytes]],
     table_of: Callable[[int], tuple[OrderedHashTable, int] | None],
     read: Callable[[bytes], bytes],

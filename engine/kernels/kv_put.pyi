@@ -7,11 +7,10 @@ sessions.
 
 from collections import deque
 from collections.abc import Callable
-from typing import TypeAlias
 
 from engine.kernels.key_table import OrderedHashTable
 
-_Bytes: TypeAlias = bytes
+type _Bytes = bytes
 
 class ReplacedRecords:
     """The old records of keys that were overwritten or deleted, for reads of earlier revisions.

@@ -61,7 +61,7 @@ def add_nanoseconds(time: Any, nanoseconds: int = 0) -> Any:
     rest, microsecond = pandas.Timedelta(nanoseconds), pandas.Timedelta(1000).to_pytimedelta()
     try:
         return rest + time
-    except (OverflowError, ValueError):  # the lowest time of pandas is no whole microsecond
+    except OverflowError, ValueError:  # the lowest time of pandas is no whole microsecond
         return (rest - microsecond) + (time + microsecond)
 
 

@@ -7,11 +7,8 @@ them.
 """
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
-Link = TypeVar("Link")
-
-def split_requests(
+def split_requests[Link](
     batch: Iterable[tuple[Link, bytes]],
     writes: list[tuple[Link, bytes]],
     reads: list[tuple[Link, bytes]],
@@ -36,7 +33,7 @@ def split_requests(
     closer look, that frame is returned as the body of a `ClientRequest`.
     """
 
-def encode_entry(
+def encode_entry[Link](
     group: int, time: int, batch: list[tuple[Link, bytes]], first: int, bytes_max: int
 ) -> tuple[bytes, int]:
     """Pack clients' encoded requests (frames) from `batch`, from index `first` on, into the body of
@@ -67,7 +64,7 @@ def group_by_shard(frames: list[bytes]) -> dict[int, tuple[list[int], list[bytes
     Frames that name no shard, or are malformed, are under the key -1.
     """
 
-def answer_frames(
+def answer_frames[Link](
     read: Callable[[bytes], bytes], requests: list[tuple[Link, bytes]], bytes_max: int
 ) -> list[bytes]:
     """Answer `requests`, each of which is (client's connection, encoded batch of requests), by
@@ -78,7 +75,7 @@ def count_requests(frames: Iterable[bytes]) -> int:
     """Return the total number of requests, or of responses, in these frames. Only the header of
     each frame's array is read."""
 
-def pack_responses(
+def pack_responses[Link](
     header: bytes, requests: list[tuple[Link, bytes]], responses: list[bytes], bytes_max: int
 ) -> tuple[list[tuple[Link, bytes]], int, int]:
     """Pack response frames into one `ClientResponse` body for each client connection (link).

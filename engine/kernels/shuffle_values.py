@@ -292,6 +292,9 @@ def _decode_time(code: int, data: bytes) -> Any:
     text, zone, fold, *rest = unpack_exactly(data)
     if text == "NaT":  # as release 0.3 has stored it
         return None
+    if rest and text[-3] == text[-6] == ":":
+        # pandas writes the nanoseconds after the hours of a UTC offset that has seconds.
+        text = text[: max(text.rfind("+"), text.rfind("-")) + 3] + text[-6:]
     value = (datetime if code == DATETIME else time).fromisoformat(text)
     if zone:
         from zoneinfo import ZoneInfo

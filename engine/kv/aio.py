@@ -327,7 +327,7 @@ class AsyncStore:
         ]
 
 
-async def _run_steps(store: AsyncStore, steps: reads.Steps[reads.Result]) -> reads.Result:
+async def _run_steps[Result](store: AsyncStore, steps: reads.Steps[Result]) -> Result:
     """Drive a generator that yields lists of read requests: send it the results of each list, and
     return its final value."""
     try:
@@ -335,7 +335,7 @@ async def _run_steps(store: AsyncStore, steps: reads.Steps[reads.Result]) -> rea
         while True:
             requests = steps.send(await store.run_all(requests))
     except StopIteration as stop:
-        result: reads.Result = stop.value
+        result: Result = stop.value
         return result
 
 

@@ -76,7 +76,7 @@ def read_part_list(folder: str) -> PartList:
             )
         parts = {int(number): _parse_part(**part) for number, part in document["parts"].items()}
         return PartList(parts, int(document["shards"]))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return PartList({})
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {error.strerror}.") from None

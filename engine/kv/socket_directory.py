@@ -81,7 +81,7 @@ class SocketDirectory:
             self.ensure_exists()
             if LocalDirectory(self.path).free_bytes() >= FREE_BYTES_MIN:
                 remove_socket_directory(self.path)
-        except (OSError, RefusedError):
+        except OSError, RefusedError:
             pass  # the folder is gone, or another cluster uses it
         os.close(self._descriptor)
         self._descriptor = -1

@@ -10,7 +10,7 @@ longer than the number of clients.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from engine.sansio import Link, Nanos
 
@@ -23,10 +23,7 @@ class _OfClient(Protocol):
     def client(self) -> int: ...
 
 
-Operation = TypeVar("Operation", bound=_OfClient)
-
-
-class ReplicationQueue(Generic[Operation]):
+class ReplicationQueue[Operation: _OfClient]:
     """Queue of the operations that the backup has not acknowledged yet, in order. `size_of` returns
     the size of an operation in bytes.
 

@@ -18,13 +18,10 @@ table.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Generic, TypeVar
 
 CLIENTS_MAX = 1 << 16
 
 CLIENT_BITS = 62
-
-Answer = TypeVar("Answer")
 
 
 class RequestIds:
@@ -52,7 +49,7 @@ class RequestIds:
 NEW, REPEATED, STALE, EXPIRED = "new", "repeated", "late", "forgotten"
 
 
-class SessionTable(Generic[Answer]):
+class SessionTable[Answer]:
     """Server-side table of each client's last sequence number and answer, with which duplicate
     requests are detected.
 

@@ -398,7 +398,7 @@ def _total(numbers: list[Any]) -> Any:
         try:
             if isfinite(total := fsum(numbers)):
                 return total + 0.0
-        except (OverflowError, ValueError):  # whether `fsum` raises depends on the order
+        except OverflowError, ValueError:  # whether `fsum` raises depends on the order
             pass
     if special := {number for number in numbers if type(number) is float and not isfinite(number)}:
         return special.pop() if special in ({inf}, {-inf}) else nan

@@ -12,7 +12,6 @@ import os
 import sys
 
 from engine.static_typing import (
-    TYPE_CHECKING,
     Any,
     Callable,
     ClassVar,
@@ -21,11 +20,6 @@ from engine.static_typing import (
     Mapping,
     Sequence,
 )
-
-if TYPE_CHECKING:
-    from typing import TypeVar
-
-    Method = TypeVar("Method")
 
 Pair = tuple[Any, Any]
 MapFunction = Callable[[str, Any], Iterable[Pair]]
@@ -461,7 +455,7 @@ class Aggregation:
     too. `engine.mapreduce.aggregations` has the subclasses, such as `Sum`."""
 
 
-def hook(method: Method) -> Method:
+def hook[Method](method: Method) -> Method:
     """Mark `setup`, `start_split`, `end_split` or `teardown` of a job, so that workers call it.
 
     Hooks take no arguments, and a method that overrides a marked one needs no mark. An exception or

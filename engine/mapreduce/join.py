@@ -145,7 +145,7 @@ def _side_of(job: JoinJob, path: str) -> tuple[bool, Callable[..., Iterable[Pair
 def _needs_two_arguments(function: Callable[..., Any] | None) -> bool:
     """Return whether a method has exactly two required parameters after `self`, as `map_left(self,
     key, value)` has."""
-    from inspect import signature
+    from engine.signatures import signature
 
     others = list(signature(function).parameters.values())[1:] if function else []
     return sum(one.default is one.empty and one.kind < one.VAR_POSITIONAL for one in others) == 2

@@ -105,7 +105,7 @@ class Result(Closeable):
     def __repr__(self) -> str:
         try:
             first = [f"{record!r:.80}" for record in islice(self, PREVIEW_RECORDS + 1)]
-        except (EngineError, OSError):
+        except EngineError, OSError:
             return f"<Result in {self.summary.output}, counters={self.counters}>"
         if len(first) > PREVIEW_RECORDS:
             first[-1] = "…"

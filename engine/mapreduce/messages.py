@@ -330,7 +330,7 @@ class Map(Record):
     workers that are waiting for its chunks."""
 
     @classmethod
-    def of(cls, attempt: int, task: int, split: Split, skip: tuple[int, ...] = ()) -> "Map":
+    def of(cls, attempt: int, task: int, split: Split, skip: tuple[int, ...] = ()) -> Map:
         """Build the `Map` message for one attempt at a split."""
         return cls(attempt, task, *split[:4], skip, *split[4:], "", 1)
 

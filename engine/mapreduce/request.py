@@ -9,11 +9,8 @@ from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, Any, Callable, Mapping
 
 if TYPE_CHECKING:
-    from typing import TypeVar
-
     from engine.mapreduce.job import Job
 
-    T = TypeVar("T")
 
 PROBE_VARIABLE = "ENGINE_BENCH_PROBE"
 """Environment variable with which `engine bench` makes a job's processes time or profile their
@@ -169,7 +166,7 @@ def memory_to_fill(memory: int) -> int:
     return max(memory - INTERPRETER_BYTES, memory // 2)
 
 
-def probed(
+def probed[T](
     function: Callable[..., T], method: str, job: str = "", seconds: dict[str, float] | None = None
 ) -> Callable[..., T]:
     """Wrap `function` so that `engine bench` times each call as a task. Outside a benchmark, return

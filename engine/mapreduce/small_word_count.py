@@ -67,7 +67,7 @@ def run_small_word_count(
             return None
         parts = _write_parts(table, paths, memory)
         os.close(os.open(output.journal_path, _NEW_FILE, 0o600))
-    except (OSError, MemoryError, JobFailed, DamagedBlock):
+    except OSError, MemoryError, JobFailed, DamagedBlock:
         _remove(paths)
         return None
     size = inputs.bytes

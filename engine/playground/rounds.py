@@ -71,7 +71,7 @@ class JobProcess:
                 return dict(json.load(connection.getresponse()))
             finally:
                 connection.close()
-        except (OSError, HTTPException, ValueError):
+        except OSError, HTTPException, ValueError:
             return None
 
     def result(self) -> dict[str, Any]:
@@ -79,7 +79,7 @@ class JobProcess:
         printed none. `error` is None if the job has succeeded."""
         try:
             return dict(json.loads(self._result.read_bytes()))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             code = self.process.returncode
             ending = f"signal {-code}" if code < 0 else f"code {code}"
             message = last_error_message(str(self._log), 0) if code > 0 else ""
@@ -213,7 +213,7 @@ class Rounds:
                 return "There is no output yet: a count will be altered when this round ends."
             try:
                 return remove_one_word(self._finished[0])
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 raise RefusedError("The output is already damaged: repair it first.") from None
 
     def repair(self) -> int:

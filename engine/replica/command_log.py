@@ -110,7 +110,7 @@ class CommandLogHandler(RequestHandler):
         for link, body in batch:
             try:
                 number, command = unpack(body, use_list=False, max_ext_len=0)
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 number = command = None
             if type(number) is not int or type(command) is not bytes:
                 self.malformed += 1

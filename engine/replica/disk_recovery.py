@@ -63,7 +63,7 @@ class DiskRecovery:
         self._announced[message.address] = message, now
         self.is_needed = True
 
-    def announcements(self, raft: "Raft", now: Nanos) -> list[tuple[Link, AnnounceMember]]:
+    def announcements(self, raft: Raft, now: Nanos) -> list[tuple[Link, AnnounceMember]]:
         """Return the `AnnounceMember` messages that this member must send to the others now, each
         with its connection."""
         if not self._must_announce(raft) or now < self._announce_at:
@@ -72,19 +72,19 @@ class DiskRecovery:
         message = AnnounceMember(raft.node_id, self._address, self._is_new(raft))
         return [(peer(address), message) for address in self._others]
 
-    def next_wakeup(self, raft: "Raft") -> Nanos | None:
+    def next_wakeup(self, raft: Raft) -> Nanos | None:
         """Return when this member next has to announce its ID and address to the others; None if it
         need not."""
         return self._announce_at if self._must_announce(raft) else None
 
-    def _must_announce(self, raft: "Raft") -> bool:
+    def _must_announce(self, raft: Raft) -> bool:
         return bool(self._address) and (not raft.leader or self._is_new(raft))
 
-    def _is_new(self, raft: "Raft") -> bool:
+    def _is_new(self, raft: Raft) -> bool:
         """Return whether this member has lost its disk and is not part of the group yet."""
         return bool(self._address) and raft.membership.current.member(raft.node_id) is None
 
-    def replacement(self, raft: "Raft", now: Nanos) -> tuple[tuple[int, str, bool], ...] | None:
+    def replacement(self, raft: Raft, now: Nanos) -> tuple[tuple[int, str, bool], ...] | None:
         """Return a member list in which a member that lost its disk is replaced by the one
         announced at its address. Return None if no replacement is due, or if this member is not the
         leader."""
@@ -104,7 +104,7 @@ class DiskRecovery:
                 return (*members, (member, address, True))
         return None
 
-    def majority_is_lost(self, raft: "Raft", now: Nanos) -> bool:
+    def majority_is_lost(self, raft: Raft, now: Nanos) -> bool:
         """Return whether so many replicas have lost their disks that no leader can be elected."""
         recent = [message for message, at in self._announced.values() if now - at <= FORGET_AFTER]
         if self._is_new(raft):

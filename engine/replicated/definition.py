@@ -10,12 +10,10 @@ from collections.abc import Callable
 from contextlib import redirect_stdout
 from importlib import import_module, util
 from types import FunctionType, ModuleType
-from typing import Any, TypeVar
+from typing import Any
 
 from engine.errors import NotFoundError, UsageError
 from engine.replicated.values import UnsupportedValue, ValueCodec, attributes_of, is_own_module
-
-Method = TypeVar("Method", bound=Callable[..., Any])
 
 COMMAND, QUERY = "command", "query"
 _MARK = "_engine_replicated"
@@ -27,7 +25,7 @@ _importing: list[str] = []
 """Name of the class whose module is being imported, if there is one."""
 
 
-def command(method: Method) -> Method:
+def command[Method: Callable[..., Any]](method: Method) -> Method:
     """Mark a method that may change the object. Every replica runs it, so it must depend only on
     its arguments and on the object.
 
@@ -57,7 +55,7 @@ def command(method: Method) -> Method:
     return _mark(method, COMMAND)
 
 
-def query(method: Method) -> Method:
+def query[Method: Callable[..., Any]](method: Method) -> Method:
     """Mark a method that only reads the object. Its result is linearizable.
 
     The leader runs queries in a forked process, on a copy of the object. It keeps the copy up to
@@ -78,7 +76,7 @@ def query(method: Method) -> Method:
     return _mark(method, QUERY)
 
 
-def _mark(method: Method, kind: str) -> Method:
+def _mark[Method: Callable[..., Any]](method: Method, kind: str) -> Method:
     if not isinstance(method, FunctionType) or method.__code__.co_flags & _SUSPENDS:
         name = getattr(method, "__qualname__", type(method).__name__)
         raise UsageError(

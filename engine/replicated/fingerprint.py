@@ -89,7 +89,7 @@ def decode_fingerprint(data: bytes) -> Fingerprint | None:
         read = json.loads(data)
         found = Fingerprint(str(read["name"]), tuple(read["commands"]), dict(read["parts"]))
         return found._replace(version=read["version"]) if read["version"] in (1, VERSION) else None
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
 
 

@@ -145,7 +145,7 @@ class ClassModel:
         value = self.definition.codec.unpack(data)
         try:
             return bool(value == recorded.value or json.loads(json.dumps(value)) == recorded.value)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return False
 
     def decide(self, operations: list[Operation]) -> tuple[str, Sequence[int]] | None:

@@ -118,7 +118,7 @@ class OutsideState:
         if (name, depth) not in self._verdicts:
             try:
                 self._verdicts[name, depth] = UserCode(self._sources).is_harmless(name, depth)
-            except (SyntaxError, ValueError, RecursionError):  # a file is not the imported source
+            except SyntaxError, ValueError, RecursionError:  # a file is not the imported source
                 self._verdicts[name, depth] = False
         return self._verdicts[name, depth]
 

@@ -128,7 +128,7 @@ def depth_limit() -> int:
             nested = [nested]
         try:
             msgpack.packb(nested)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return True
         return False
 

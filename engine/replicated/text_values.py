@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import ast
 import typing
+from annotationlib import Format, get_annotations
 from collections import abc, deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -13,7 +14,6 @@ from decimal import Decimal
 from enum import Enum, Flag
 from fractions import Fraction
 from functools import reduce
-from inspect import get_annotations
 from operator import or_
 from os import fsencode
 from types import NoneType, UnionType
@@ -34,7 +34,8 @@ _COLLECTIONS = {abc.Sequence: list, abc.Iterable: list, abc.Collection: list, ab
 def annotation_of(function: Any, name: str) -> Any:
     """Return the type of a parameter, or `Any` if it has none that can be evaluated."""
     with suppress(Exception):  # a name may be imported only for a type checker
-        holder = type("Holder", (), {"__annotations__": {name: get_annotations(function)[name]}})
+        hint = get_annotations(function, format=Format.FORWARDREF)[name]
+        holder = type("Holder", (), {"__annotations__": {name: hint}})
         variables = getattr(function, "__wrapped__", function).__globals__
         return typing.get_type_hints(holder, variables, {})[name]
     return Any
@@ -50,11 +51,13 @@ def from_text(text: str, hint: Any) -> Any:
 
 
 def _convert(text: str, hint: Any) -> Any:
+    if isinstance(hint, typing.TypeAliasType):
+        return from_text(text, hint.__value__)
     origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
     if origin in (Any, object) or isinstance(origin, typing.TypeVar):
         try:
             return ast.literal_eval(text)
-        except (ValueError, SyntaxError, TypeError, RecursionError, MemoryError):
+        except ValueError, SyntaxError, TypeError, RecursionError, MemoryError:
             return text
     if origin in _FROM_TEXT:
         return _FROM_TEXT[origin](text)

@@ -34,7 +34,7 @@ def name_of_zone(zone: Any) -> str:
     try:
         name = _guess_name(zone)
         found = zone_named(name)
-    except (AttributeError, LookupError, ValueError):
+    except AttributeError, LookupError, ValueError:
         return ""
     return name if type(found).__module__ == type(zone).__module__ and found == zone else ""
 

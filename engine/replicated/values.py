@@ -676,7 +676,7 @@ class ValueCodec:
                 strict_map_key=False,
                 unicode_errors="surrogatepass",
             )
-        except (UnsupportedValue, MemoryError):
+        except UnsupportedValue, MemoryError:
             raise
         except Exception as error:  # the `__hash__` of a key may raise anything
             raise UnsupportedValue(f"a value that cannot be decoded ({error!r})") from None

@@ -17,7 +17,7 @@ from engine.sansio_server import Server
 from engine.static_typing import Protocol
 
 if TYPE_CHECKING:
-    from engine.rpc import Answer, RetryingCall
+    from engine.rpc import RetryingCall
 
 
 class Pending(Core, Protocol):
@@ -48,7 +48,7 @@ def as_routes(via: Mapping[str, str] | None) -> dict[str, str]:
     instead, and return it as a dict. Raises UsageError if it is invalid."""
     try:
         pairs = dict(via or {}).items()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise invalid_argument("via", "a dict of addresses", via) from None
     return {as_text(address, "via"): as_text(proxy, "via") for address, proxy in pairs}
 
@@ -96,7 +96,7 @@ class CallRunner:
         """Return the time of the monotonic clock, in nanoseconds."""
         return self._environment.now()
 
-    def run(self, call: RetryingCall[Answer]) -> Answer:
+    def run[Answer](self, call: RetryingCall[Answer]) -> Answer:
         """Run a call to its end and return its answer.
 
         Raises the call's own error if it fails. If every server that it contacted refuses the
@@ -114,7 +114,7 @@ class CallRunner:
             finally:
                 self._is_running = False
 
-    def _run(self, call: RetryingCall[Answer]) -> Answer:
+    def _run[Answer](self, call: RetryingCall[Answer]) -> Answer:
         environment = self._environment
         server = Server(call, environment)
         while True:

@@ -81,5 +81,5 @@ def economize_under_rlimit() -> None:
         libc.pthread_setattr_default_np(attributes)
         libc.mallopt(_M_ARENA_MAX, 1)
         libc.mallopt(_M_MMAP_THRESHOLD, MAPPED_BYTES)
-    except (ImportError, OSError, AttributeError):
+    except ImportError, OSError, AttributeError:
         pass  # a Python without ctypes, or another C library

@@ -195,7 +195,7 @@ def signal_group(group: int, number: int) -> bool:
     user, or on macOS has only zombies."""
     try:
         os.killpg(group, number)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return False
     return True
 
@@ -294,7 +294,7 @@ def unadopted_descendants() -> list[int]:
             is_ours = process in descendants or os.getsid(process.pid) == own.pid
             if is_ours and process.pid not in (0, own.pid) and process.status() != "zombie":
                 found.append(process.pid)
-        except (OSError, psutil.Error):
+        except OSError, psutil.Error:
             continue  # it has ended
     return found
 
@@ -377,7 +377,7 @@ def raise_descriptor_limit() -> int:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, OPEN_FILES_MAX)), hard))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass  # the kernel's own limit is lower
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return UNLIMITED if soft == resource.RLIM_INFINITY else soft

@@ -35,7 +35,7 @@ def flush_streams() -> None:
         if stream is not None:
             try:
                 stream.flush()
-            except (AttributeError, OSError, ValueError):
+            except AttributeError, OSError, ValueError:
                 pass  # the pipe's reader has exited, or the job has closed or replaced the stream
 
 
@@ -52,7 +52,7 @@ def interrupt_at_exit() -> None:
 
         libc = ctypes.CDLL(None)
         libc["__cxa_atexit"](libc["raise"], ctypes.c_void_p(signal.SIGINT), None)
-    except (ImportError, OSError, AttributeError):
+    except ImportError, OSError, AttributeError:
         pass  # a Python without ctypes, or a static one: only the exit code shows the interruption
 
 

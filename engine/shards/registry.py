@@ -45,7 +45,7 @@ class Registry(Record):
         entry = self.groups.get(group, RESERVED)
         return "" if entry == UNKNOWN else entry
 
-    def with_group(self, group: int, entry: str) -> "Registry":
+    def with_group(self, group: int, entry: str) -> Registry:
         """Return a copy of the registry in which group number `group` has this entry: an identity,
         `RESERVED` or `UNKNOWN`."""
         return self._replace(groups=dict(sorted({**self.groups, group: entry}.items())))

@@ -180,7 +180,7 @@ def _read_forced(name: str) -> tuple[int, int]:
         is_valid = content["version"] == VERSION and all(type(n) is int and n > 0 for n in ids)
     except OSError as error:
         raise unreadable_file(name, error, missing=f"{name} is a broken link.") from None
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         is_valid = False
     if not is_valid:
         raise RefusedError(
@@ -205,7 +205,7 @@ def read_member_file(path: str) -> tuple[int, int]:
     except OSError as error:
         missing = f"{path} is not a member's data directory: create one with `init`."
         raise unreadable_file(name, error, missing=missing) from None
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise RefusedError(
             f"{name} is damaged, so the member's ID is unknown. Remove the member from its "
             "group and add a new one."

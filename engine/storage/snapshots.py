@@ -31,7 +31,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from typing import TypeVar
 
 from engine.errors import DamagedData, RefusedError
 from engine.kernels.checksum import crc32c, new_digest
@@ -51,8 +50,6 @@ SYNC_BYTES = 1 << 20
 """Number of bytes after which a snapshot that is being written is synced. One large sync at the end
 would delay the syncs of the log."""
 TAKING, RECEIVING = ".taking", ".receiving"
-
-T = TypeVar("T")
 
 
 class Snapshot(Record):
@@ -105,7 +102,7 @@ class SnapshotStore:
         try:
             for _ in self.read_chunks(snapshot):
                 pass
-        except (DamagedData, FileNotFoundError):
+        except DamagedData, FileNotFoundError:
             self._verified.discard(snapshot.name)
             return False
         self._verified.add(snapshot.name)
@@ -119,7 +116,7 @@ class SnapshotStore:
         with closing(self.directory.open(snapshot.name)) as file:
             yield from read_file_chunks(file, snapshot, check_digest=check_digest)
 
-    def load(self, snapshot: Snapshot, decode: Callable[[Iterator[bytes]], T]) -> T:
+    def load[T](self, snapshot: Snapshot, decode: Callable[[Iterator[bytes]], T]) -> T:
         """Read a snapshot once, pass an iterator of its chunks to `decode`, and return the result.
 
         Raises DamagedData, even if the damage is in chunks that `decode` did not read, and OSError.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from heapq import nlargest
-from typing import Any, TypeVar
+from typing import Any
 
 from engine.kv.server.slowlog import SLOWLOG_MAX
 from engine.kv.sharding import NO_GROUP
@@ -14,8 +14,6 @@ from engine.web.dashboard_data import DashboardData, RequestRates, format_rates,
 from engine.web.health import check_store_health
 from engine.web.latency_history import KINDS, LatencyHistory
 from engine.web.store_poller import CONTROLLER, StoreStatus
-
-Number = TypeVar("Number", int, float)
 
 PLACES_MAX = 1024
 """Maximal number of shards that the dashboard lists individually. A browser would be slow to show
@@ -110,7 +108,7 @@ def _sum_rates(groups: Iterable[Iterable[RequestRates]]) -> list[RequestRates]:
     ]
 
 
-def _sum(values: Iterable[Number | None]) -> Number | None:
+def _sum[Number: (int, float)](values: Iterable[Number | None]) -> Number | None:
     """Return the sum of the known values, or None if none is known."""
     known = [value for value in values if value is not None]
     return sum(known[1:], known[0]) if known else None

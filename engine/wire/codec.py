@@ -53,7 +53,7 @@ from collections.abc import Callable
 
 import msgpack  # type: ignore[import-untyped]
 
-from engine.static_typing import TYPE_CHECKING, NoReturn
+from engine.static_typing import NoReturn
 from engine.wire.schema import (
     LENGTH_MAX,
     AnyMessage,
@@ -76,11 +76,6 @@ __all__ = [
     "registered_messages",
 ]
 
-if TYPE_CHECKING:
-    from typing import TypeVar
-
-    T = TypeVar("T", bound=type)
-    M = TypeVar("M")
 
 KINDS = {
     # package: (kinds in use, free kinds)
@@ -121,7 +116,7 @@ def parse_kinds(text: str) -> list[int]:
 _PACKAGES = {kind: package for package, (used, _) in KINDS.items() for kind in parse_kinds(used)}
 
 
-def register_message(kind: int) -> Callable[[T], T]:
+def register_message[T: type](kind: int) -> Callable[[T], T]:
     """Register a `Record` class as the message of this kind, once per program.
 
     Raises TypeError for a class with a private field, or with data that is not annotated.
@@ -175,7 +170,7 @@ def decode(kind: int, body: bytes | memoryview) -> object:
         raise DecodeError(str(error)) from None
 
 
-def decode_as(cls: type[M], body: bytes | memoryview) -> M:
+def decode_as[M](cls: type[M], body: bytes | memoryview) -> M:
     """Decode `body` as a message of the registered class `cls`. Raises `DecodeError` unless it is
     exactly one valid message."""
     message = decode(kind_by_class[cls], body)

@@ -408,7 +408,7 @@ class CurveServer:
                 copy.getpeername()  # fails for the listening socket
                 if copy.getsockname()[1] == self._port:
                     copy.shutdown(socket.SHUT_RDWR)
-            except (OSError, IndexError):
+            except OSError, IndexError:
                 return  # it is another connection, or is closed already
 
 

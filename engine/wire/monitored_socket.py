@@ -8,15 +8,11 @@ import struct
 import weakref
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TypeVar, TypeVarTuple
 
 import zmq
 
 from engine.kernels.zmq_frames import FrameSocket
 from engine.wire import envelope
-
-T = TypeVar("T")
-Args = TypeVarTuple("Args")
 
 KEEPALIVE_SECONDS, HOST_TIMEOUT_MS = 2, 15_000
 """Interval between TCP keepalive probes, and the time after which connections to a silent host are
@@ -49,7 +45,7 @@ that a client may start at once.
 """
 
 
-def retry_interrupted(call: Callable[[*Args], T], *arguments: *Args) -> T:
+def retry_interrupted[*Args, T](call: Callable[[*Args], T], *arguments: *Args) -> T:
     """Call a function of pyzmq and retry it after a signal, which pyzmq does not always do."""
     while True:
         try:

@@ -35,9 +35,7 @@ class_by_kind: dict[int, type] = {}
 kind_by_class: dict[type, int] = {}
 
 if TYPE_CHECKING:
-    from typing import TypeAlias
-
-    AnyMessage: TypeAlias = object
+    type AnyMessage = object
 else:
 
     class AnyMessage:

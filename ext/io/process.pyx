@@ -154,6 +154,8 @@ def set_title(str title not None):
     cdef bytes text = title.encode("utf-8", "surrogateescape").replace(b"\0", b" ")
     # The kernel truncates the name to 15 bytes, so cut it here at the end of a character.
     cdef bytes short = text[:15].decode("utf-8", "ignore").encode()
+    # With a space in the name, Python miscounts the threads, and warns of them at each fork.
+    short = short.replace(b": ", b":").replace(b" ", b"_")
     cdef uintptr_t start, end
     name_thread(short)
     try:

@@ -5,20 +5,14 @@ from cpython.tuple cimport PyTuple_GET_SIZE
 
 cdef extern from *:
     """
-    /* From 3.14 on a tuple caches its hash, which only its own constructor initializes. */
     static PyObject *new_record(PyObject *cls, PyObject *const *values, Py_ssize_t count)
     {
         PyTypeObject *type = (PyTypeObject *)cls;
-        int is_direct = PY_VERSION_HEX < 0x030E0000;
-        PyObject *record = is_direct ? type->tp_alloc(type, count) : PyTuple_New(count);
+        PyObject *record = type->tp_alloc(type, count);
         if (!record) return NULL;
+        ((PyTupleObject *)record)->ob_hash = -1;  /* not computed yet */
         for (Py_ssize_t at = 0; at < count; at++)
             PyTuple_SET_ITEM(record, at, Py_NewRef(values[at]));
-        if (is_direct) return record;
-        PyObject *arguments = PyTuple_Pack(1, record);
-        Py_DECREF(record);
-        record = arguments ? PyTuple_Type.tp_new(type, arguments, NULL) : NULL;
-        Py_XDECREF(arguments);
         return record;
     }
     #define set_constructor(cls, function) \

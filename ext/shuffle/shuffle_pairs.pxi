@@ -1,7 +1,7 @@
 # Interface to the functions of a job: pairs, packed values, the progress page.
 
 cdef enum:
-    # Estimates of bytes, for 64-bit CPython 3.11 to 3.13, checked against tracemalloc by a test.
+    # Estimates of bytes, for 64-bit CPython, checked against tracemalloc by a test.
     #
     # Per key: its slots in an index that has just grown, its end offset, and its `index_item` for
     # sorting.
@@ -15,7 +15,7 @@ cdef enum:
     SHARED_COUNT = 8
 
     # Levels of Parquet's maps and structs in one value. Each level takes a packer and its share of
-    # the C stack, and Python 3.12's own limit of recursion is too high to protect that stack.
+    # the C stack, and Python's own limit of recursion is too high to protect that stack.
     STRUCT_DEPTH_MAX = 128
 
     # Indexes of the 64-bit words of a progress page, which engine/mapreduce/progress.py describes.

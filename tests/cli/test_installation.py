@@ -37,7 +37,7 @@ def add_metadata(folder: Path, package: str, version: str) -> None:
     [
         ("24.0.1", "sitecustomize", WITHOUT_BACKEND, "pyzmq 24.0.1 is too old"),
         ("99.0", "sitecustomize", WITHOUT_BACKEND, "pyzmq 99.0 has no zmq.backend.cython._zmq"),
-        ("26.0", "zmq", "import lost", "pyzmq cannot be imported (No module named 'lost')"),
+        ("27.1", "zmq", "import lost", "pyzmq cannot be imported (No module named 'lost')"),
     ],
     ids=["old", "renamed", "broken"],
 )

@@ -14,6 +14,7 @@ import tarfile
 import zipfile
 import zlib
 from collections import Counter
+from compression import zstd
 from functools import cache
 from importlib import import_module
 from itertools import pairwise
@@ -25,8 +26,7 @@ from support import CommandResult, import_or_skip
 
 from engine.mapreduce import Job, run, runners
 from engine.mapreduce.apps.wordcount import WordCount, words
-from engine.mapreduce.inputs.decoding import compression
-from engine.mapreduce.outputs.output_formats import ZSTD_MODULE
+from engine.mapreduce.inputs.decoding import decompression
 from engine.mapreduce.transports import start_with_socket_pairs
 from engine.runtime.workers.process_copy import fork_copy
 from engine_cmd.main import main
@@ -76,7 +76,6 @@ def compress(data: bytes, suffix: str, cuts: tuple[int, ...] = ()) -> bytes:
         spans = pairwise([0, *sorted(cuts), len(data)])
         return b"".join(compress(data[start:end], suffix) for start, end in spans)
     if suffix == "zst":
-        zstd = import_or_skip(ZSTD_MODULE, "zstd")
         return zstd.compress(data, options={zstd.CompressionParameter.checksum_flag: 1})
     if suffix == "gz":
         return gzip.compress(data, 6, mtime=0)
@@ -267,7 +266,7 @@ def cut_small(patch: pytest.MonkeyPatch, rng: Random) -> None:
 def use_zlib(patch: pytest.MonkeyPatch) -> None:
     """Decode gzip as on a platform without ISA-L."""
     patch.setitem(sys.modules, "isal.igzip_lib", None)
-    patch.setattr(compression, "_find_decoder", cache(compression._find_decoder.__wrapped__))
+    patch.setattr(decompression, "_find_decoder", cache(decompression._find_decoder.__wrapped__))
 
 
 # --- results in plain Python ---------------------------------------------------------------------

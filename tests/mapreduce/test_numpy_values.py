@@ -134,6 +134,19 @@ def test_times_keep_their_nanoseconds(make):
     assert count_of(output([("k", time) for time in times[:5]], Max())[0][1]) == counts[4]
 
 
+@pytest.mark.parametrize("fraction", ["000000007", "123456007"])
+@pytest.mark.parametrize(
+    ("zone", "offset"), [("Africa/Monrovia", "-00:44:30"), ("Asia/Kolkata", "+05:30"), (None, "")]
+)
+def test_nanoseconds_stay_out_of_the_utc_offset(fraction, zone, offset, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    text = f"1971-02-03T04:05:06.{fraction}"
+    time = pd.Timestamp(text, tz=zone and ZoneInfo(zone))
+    assert output([("k", time)], each) == [("k", time)]
+    output([("k", time)], each, "jsonl")
+    assert f'"{text}{offset}"' in next(tmp_path.glob("out/mr-out-*")).read_text()
+
+
 def test_times_without_nanoseconds_have_the_types_of_python():
     for given, wanted in [
         (np.datetime64("2026-03"), date(2026, 3, 1)),

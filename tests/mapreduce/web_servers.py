@@ -11,13 +11,12 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import pytest
 from support import IN_CI, eventually
 
 UNPRIVILEGED = 65534
-Server = TypeVar("Server", bound=ThreadingHTTPServer)
 
 
 class Request(NamedTuple):
@@ -78,7 +77,7 @@ class ScriptedServer(ThreadingHTTPServer):
 
 
 @contextmanager
-def serving(server: Server) -> Iterator[Server]:
+def serving[Server: ThreadingHTTPServer](server: Server) -> Iterator[Server]:
     """Run a server in a thread, and close it at the end."""
     with server:
         thread = threading.Thread(target=server.serve_forever, args=(0.02,))

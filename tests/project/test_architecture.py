@@ -21,6 +21,7 @@ LAYERS = (
         "engine.json_text",
         "engine.permissions",
         "engine.record",
+        "engine.signatures",
         "engine.static_files",
         "engine.waiting",
     ),

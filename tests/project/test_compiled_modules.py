@@ -1,9 +1,11 @@
 """The modules of `ext/typed/modules.txt`, which are compiled in production."""
 
+import ast
 import json
 import os
 import sys
 
+from code_rules import ROOT
 from compiled_code import SOURCES
 from support import run
 
@@ -63,3 +65,9 @@ def test_planting_a_bug_in_compiled_code_says_what_to_do():
         "SIMULATION.run_seed(1, 'effects_without_guards')"
     )
     assert "Batch is compiled: set ENGINE_INTERPRETED=1" in run([sys.executable, "-c", code]).err
+
+
+def test_they_have_no_syntax_that_cython_misreads():
+    """Cython takes `except A, B`, which the formatter prefers, for `except A as B`."""
+    for path in SOURCES:
+        ast.parse((ROOT / path).read_text(), path, feature_version=(3, 13))

@@ -35,28 +35,27 @@ def test_every_required_package_has_an_exact_version(constraints: ModuleType) ->
         name = constraints.canonicalize_name(requirement.name)
         assert name in versions, f"{name} is missing in constraints.txt"
         assert requirement.specifier.contains(versions[name]), f"{name}: {requirement.specifier}"
-    # The first patch releases of Python 3.11 need one more package.
-    assert {"pip", "setuptools", "cython", "pytest", "async-timeout"} <= set(versions)
+    assert {"pip", "setuptools", "cython", "pytest"} <= set(versions)
 
 
 def test_file_is_written_from_the_installed_versions(
     constraints: ModuleType, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def version(name: str) -> str:
-        if name == "async-timeout":
+        if name == "auditwheel":
             raise constraints.PackageNotFoundError(name)
         return f"9.{len(name)}"
 
     copy = tmp_path / "constraints.txt"
-    copy.write_text("async-timeout==1.2.3\npytest==0.1\nobsolete==1.0\n")
+    copy.write_text("auditwheel==1.2.3\npytest==0.1\nobsolete==1.0\n")
     monkeypatch.setattr(constraints, "FILE", copy)
     monkeypatch.setattr(constraints, "version", version)
     constraints.main()
     written = constraints.read_versions(copy.read_text())
-    assert (written["pytest"], written["async-timeout"]) == ("9.6", "1.2.3")
+    assert (written["pytest"], written["auditwheel"]) == ("9.6", "1.2.3")
     assert "obsolete" not in written
     copy.write_text("")
-    with pytest.raises(SystemExit, match="async-timeout is not installed here: add a line"):
+    with pytest.raises(SystemExit, match="auditwheel is not installed here: add a line"):
         constraints.main()
 
 

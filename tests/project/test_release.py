@@ -11,7 +11,7 @@ from support import run
 
 from engine import __version__
 
-PYTHONS = ["cp311", "cp312", "cp313", "cp314"]
+PYTHONS = ["cp314", "cp315"]
 TAGS = {
     ("linux", "x86_64"): "manylinux_2_24_x86_64.manylinux_2_28_x86_64",
     ("linux", "aarch64"): "manylinux_2_28_aarch64",
@@ -59,7 +59,7 @@ def test_release_gets_all_archives(release, is_new, verb):
     assert ran.code == 0, ran.err
     command, _, notes = ran.out.partition("\n")
     assert command.startswith(f"release {verb} v{__version__} ")
-    assert (command.count(".whl"), command.count(".tar.gz")) == (12, 1)
+    assert (command.count(".whl"), command.count(".tar.gz")) == (6, 1)
     assert notes.count("# Highlights") == int(is_new)
 
 

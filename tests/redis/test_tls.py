@@ -320,7 +320,7 @@ def test_damaged_record_affects_only_its_connection(
             one.connection.socket.shutdown(socket.SHUT_WR)
         try:
             assert one.receive() == b"+OK\r\n"
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             pass  # closed before the reply was read
         eventually(lambda: len(server.listener.clients) == 1)
         assert connected.call("ping") == b"+PONG\r\n"
@@ -390,7 +390,7 @@ def can_connect(server: InProcessGateway, context: ssl.SSLContext) -> bool:
         with TlsRedisClient(server.address, context) as connection:
             connection.send(encode_command("ping"))
             return bool(connection.socket.recv(99))  # where TLS 1.3 reports a missing certificate
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return False
 
 

@@ -96,6 +96,19 @@ def test_run_in_which_every_command_raises_is_no_pass(tmp_path):
     assert (code, report["error"][:38]) == (5, "Every command has raised an exception:")
 
 
+def test_calls_fit_a_type_alias(tmp_path):
+    (file := tmp_path / "aliased.py").write_text(
+        "from engine.replicated import command\n"
+        "type Amount = int\n"
+        "class Till:\n"
+        "    @command\n"
+        "    def add(self, amount: Amount): self.last = amount\n"
+    )
+    definition = load_class(f"{file}:Till")
+    _, amount = definition.codec.unpack(generated_calls(definition)(Random(1))[1])
+    assert type(amount) is int
+
+
 def test_calls_fit_parameters_without_annotations():
     for name, expected in (("Untyped", (str, int)), ("WithSetOrder", (str, str))):
         definition = load_class(f"{CLASSES}:{name}")

@@ -10,6 +10,7 @@ from decimal import Decimal
 from fractions import Fraction
 from pathlib import Path
 from types import ModuleType
+from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -22,8 +23,9 @@ from engine.kernels.checksum import crc32c
 from engine.replicated.definition import load_class
 from engine.replicated.json_values import from_json, to_json
 from engine.replicated.ropes import crc_of, depth_limit, size_of
-from engine.replicated.text_values import from_text
+from engine.replicated.text_values import annotation_of, from_text
 from engine.replicated.values import EXTENDED, UnsupportedValue, ValueCodec
+from engine.signatures import signature
 
 pytestmark = pytest.mark.new_interpreters  # a test needs the real `subprocess.Popen`
 CLASSES = Path(__file__).with_name("example_classes.py")
@@ -229,12 +231,16 @@ def test_value_of_a_changed_class_keeps_its_meaning(monkeypatch, old, value, new
     assert expected in found
 
 
+type Count = int
+
+
 @pytest.mark.parametrize(
     ("text", "hint", "value"),
     [
         ("7", str, "7"),
         ("None", str | None, None),
         ("7", str | int, 7),
+        ("7", str | Count, 7),
         ("false", bool, False),
         ("2030-01-02", date, date(2030, 1, 2)),
         ("90", timedelta, timedelta(seconds=90)),
@@ -259,3 +265,11 @@ def test_time_in_a_zone_of_an_own_class_keeps_its_offset():
     with pytest.warns(UserWarning, match="zone of type Summer keeps only its offset"):
         copy = codec.unpack(codec.pack(moment))
     assert (copy, copy.utcoffset()) == (moment, timedelta(hours=2))
+
+
+def test_name_that_only_type_checkers_know_hides_no_other_annotation():
+    source = "def rename(name: str, owner: Unknown): pass"
+    exec(compile(source, "<class>", "exec", dont_inherit=True), variables := {})
+    function = variables["rename"]
+    hints = [annotation_of(function, name) for name in signature(function).parameters]
+    assert hints == [str, Any]

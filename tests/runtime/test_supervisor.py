@@ -329,7 +329,7 @@ def test_sigkill_of_a_spawning_parent_leaves_no_workers(program: Program, lastin
     process.stdout.readline()
     family = children(process.pid)
     assert len(family) == 2
-    eventually(lambda: all(p.name().startswith("engine: worker") for p in family))
+    eventually(lambda: all(p.name().startswith("engine:worker") for p in family))
     process.kill()
     process.wait()
     process.stdout.close()

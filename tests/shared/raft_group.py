@@ -327,7 +327,7 @@ class Reader(Threads):
                 commands_min = max(commands_min, *list(load.acknowledged.values())[-8:], 0)
                 try:
                     commands = group.count_commands().commands
-                except (ConnectionFailed, OutcomeUnknown):
+                except ConnectionFailed, OutcomeUnknown:
                     continue
                 assert commands >= commands_min, f"a read has {commands} of {commands_min} commands"
                 commands_min = commands
@@ -355,7 +355,7 @@ class Observer(Threads):
                 try:
                     while not self._stopped.is_set():
                         after = self._record(number, after, admin.read_applied(after))
-                except (ConnectionFailed, OutcomeUnknown):
+                except ConnectionFailed, OutcomeUnknown:
                     self._stopped.wait(0.02)
 
     def _record(self, number: int, after: int, applied: Any) -> int:

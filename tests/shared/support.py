@@ -20,14 +20,12 @@ import time
 import tty
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import psutil
 import pytest
 
 from engine.errors import EngineError
-
-T = TypeVar("T")
 
 WATCHDOG = float(os.environ.get("ENGINE_WATCHDOG", "300"))
 """Seconds after which a wait counts as a hang: the only deadline of the tests. No test passes
@@ -50,7 +48,7 @@ COPIERS: list[Callable[[Any], Any]] = [
 """Ways in which users' programs and process pools copy a result or an exception."""
 
 
-def ci_or_full(ci: T, full: T) -> T:
+def ci_or_full[T](ci: T, full: T) -> T:
     """Return `ci` in a normal run, `full` in a soak; a number grows by at most `SOAK_FACTOR`."""
     name = os.environ.get("ENGINE_DOSE", "ci")
     if name not in ("ci", "full"):
@@ -78,7 +76,7 @@ def first_seed() -> int:
     return int(os.environ.get("ENGINE_FIRST_SEED", "1000"))
 
 
-def eventually(condition: Callable[[], T], description: str = "") -> T:
+def eventually[T](condition: Callable[[], T], description: str = "") -> T:
     """Return the first true result of `condition`."""
     deadline, pause = time.monotonic() + WATCHDOG, 0.005
     while not (result := condition()):

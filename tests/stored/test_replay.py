@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import cache
 from pathlib import Path
-from types import CodeType
 from typing import NamedTuple
 
 import pytest
@@ -174,7 +173,7 @@ def test_planted_mistake_is_found(condition, level, mistaken, name, logs_of, mon
         source, count = COMPARED_LEVEL.subn(wrong, textwrap.dedent(inspect.getsource(function)))
         assert count
         constants = compile(source, "<planted>", "exec").co_consts
-        (code,) = [one for one in constants if isinstance(one, CodeType)]
+        (code,) = [one for one in constants if getattr(one, "co_name", "") == function.__name__]
         monkeypatch.setattr(function, "__code__", code)
     assert [*differing(logs_of(name))]
 

@@ -372,7 +372,7 @@ def test_decode_agrees_with_reference_decoder(
         for body in (right, msgpack.packb(plain(*other)), mutated(rng, right), mutated(rng, right)):
             try:
                 expected = read(cls, unpacked(body))
-            except (ValueError, TypeError, AttributeError):
+            except ValueError, TypeError, AttributeError:
                 with pytest.raises(DecodeError):
                     decode(LENT, body)
             else:

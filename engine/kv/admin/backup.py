@@ -332,7 +332,7 @@ def get_hashes(
                 return client.get_hash()
         except RefusedError as error:
             raise endpoints.explain_refusal(error) from None
-        except (ConnectionFailed, OutcomeUnknown):
+        except ConnectionFailed, OutcomeUnknown:
             return None
 
     return endpoints.ask_all(get_hash)

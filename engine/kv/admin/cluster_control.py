@@ -27,7 +27,7 @@ def get_statuses(replicas: Sequence[ReplicaInfo], seconds: float = 1.0) -> dict[
         try:
             with AdminClient(replica.admin, timeout=seconds) as client:
                 statuses[replica.id] = client.status()
-        except (ConnectionFailed, RefusedError):
+        except ConnectionFailed, RefusedError:
             pass
     return statuses
 
@@ -70,7 +70,7 @@ def replica_pid(folder: str, client: str) -> int:
 
     try:
         children = psutil.Process(supervisor_pid(folder) or -1).children()
-    except (psutil.Error, ValueError, EngineError):
+    except psutil.Error, ValueError, EngineError:
         return 0  # the cluster is not up
     for child in children:
         try:

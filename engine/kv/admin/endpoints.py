@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable, Mapping
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from engine.errors import ConnectionFailed, RefusedError, UsageError
 from engine.kv.admin.cluster_control import current_leader, get_statuses
@@ -26,8 +26,6 @@ ELECTION_SECONDS = 5.0
 SILENCE_SECONDS = 4.0
 """Time after which an admin command stops waiting for a replica that has not answered, and
 continues without it."""
-
-Answer = TypeVar("Answer")
 
 
 class AdminEndpoint(Record):
@@ -86,7 +84,7 @@ class ClusterEndpoints(Record):
         answers = self.ask_all(partial(self._status, seconds=seconds))
         return {number: status for number, status in answers.items() if status is not None}
 
-    def ask_all(self, ask: Callable[[AnyReplica], Answer]) -> dict[int, Answer]:
+    def ask_all[Answer](self, ask: Callable[[AnyReplica], Answer]) -> dict[int, Answer]:
         """Call a function for all replicas at once, so that their timeouts do not add up, and
         return its results by `id`."""
         from concurrent.futures import ThreadPoolExecutor

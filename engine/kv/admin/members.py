@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TypeVar
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
 from engine.kv.admin.cluster_control import (
@@ -28,8 +27,6 @@ from engine.raft.messages import NO_QUORUM
 from engine.replica.client import AdminClient
 from engine.replica.client_messages import Status
 from engine.waiting import Deadline, wait_until
-
-Replica = TypeVar("Replica", ReplicaInfo, AnyReplica)
 
 Members = dict[int, tuple[str, bool]]
 """Members of a group by ID, each as (peer address, whether it is or will become a voter)."""
@@ -158,7 +155,9 @@ def _member_id(endpoints: ClusterEndpoints, replica: AnyReplica) -> int:
     return status.member
 
 
-def _find_replica(replicas: Sequence[Replica], number: int) -> Replica:
+def _find_replica[Replica: (ReplicaInfo, AnyReplica)](
+    replicas: Sequence[Replica], number: int
+) -> Replica:
     for replica in replicas:
         if replica.id == number:
             return replica

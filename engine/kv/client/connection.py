@@ -10,7 +10,6 @@ from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from importlib import import_module
 from time import monotonic_ns
-from typing import TypeVar
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageError
 from engine.kv.client.group_directory import KnownStore
@@ -28,15 +27,13 @@ from engine.sansio import POLL_BYTES_MAX, POLL_FRAMES_MAX, SECOND, Event, Nanos
 from engine.wire.addresses import host_name_in
 from engine.wire.token_auth import is_keyring_path
 
-T = TypeVar("T")
-
 CLOSED = "The store's connection was closed."
 FORKED = "The process forked during this call, which continues in the parent: make a new call."
 CURRENT_FOR: Nanos = SECOND // 2000
 """If the connection was polled less than this long ago, a new request is sent at once, without
 polling for input first."""
 
-Task = Generator[Nanos | None, None, T]
+type Task[T] = Generator[Nanos | None, None, T]
 """Type of a generator that does work on a connection. It is resumed after each
 `StoreConnection.step` until it returns its result. It yields the latest time at which it must be
 resumed, or None."""

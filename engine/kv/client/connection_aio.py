@@ -193,7 +193,7 @@ class LoopConnection(StoreConnection):
                 continue
             try:
                 waiter.set_result(None)
-            except (asyncio.InvalidStateError, RuntimeError):
+            except asyncio.InvalidStateError, RuntimeError:
                 continue  # its task was cancelled, or its loop was closed
             except Exception as error:
                 context = {"message": "A callback of the store's client failed", "exception": error}

@@ -13,7 +13,7 @@ import sys
 import threading
 from collections import deque
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from engine.errors import ConnectionFailed, UsageError
 from engine.kv.client.connection import CLOSED, FORKED, StoreConnection, Task, signals_blocked
@@ -21,8 +21,6 @@ from engine.runtime.environment import WAIT_MS_MAX
 from engine.runtime.forks import process_identity
 from engine.runtime.termination import is_main_thread
 from engine.sansio import Nanos, earliest
-
-T = TypeVar("T")
 
 
 class _Call:
@@ -85,7 +83,7 @@ class ConnectionThread:
         """Return whether the thread belongs to a process that this one was forked from."""
         return self._process != process_identity()
 
-    def run(self, task: Task[T]) -> T:
+    def run[T](self, task: Task[T]) -> T:
         """Run a task (a generator that uses `connection`) on this thread, wait for it, and return
         its result. Raises ConnectionFailed if the connection ends before the task begins."""
         if threading.get_ident() == self._thread.ident or sys.is_finalizing():

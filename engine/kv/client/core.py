@@ -188,7 +188,7 @@ class ClientCore:
     def _on_response(self, body: bytes) -> None:
         try:
             number, *answers = msgpack.unpackb(body, use_list=False)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return  # an incompatible version sent this
         frame = self._in_flight.pop(number, None) if type(number) is int else None
         if frame is not None and len(answers) == len(frame.requests):

@@ -36,5 +36,5 @@ def bytes_from_json(value: Any) -> bytes:
 
     try:
         return b64decode(value["base64"], validate=True)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ValueError("is not valid base64") from None

@@ -104,7 +104,7 @@ def add_members(rows: Rows, fields: Mapping[str, Any]) -> None:
     for position, member in enumerate(members, 1):
         try:
             row, value = parse(member, rows)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise ValueError(f"member {position} of the {kind} must be {form}") from None
         rows[row] = value
     if not rows:
@@ -115,7 +115,7 @@ def add_members(rows: Rows, fields: Mapping[str, Any]) -> None:
         parse_item, form = GROUP_FIELDS[name]
         try:
             rows.update([parse_item(*_list(item)).row() for item in _list(fields[name])])
-        except (ValueError, OverflowError, TypeError):
+        except ValueError, OverflowError, TypeError:
             raise ValueError(f'"{name}" must be a list of {form}') from None
 
 
@@ -173,7 +173,7 @@ def _stream_head(head: Any) -> bytes:
     try:
         last, deleted = _stream_id(head["last_id"]), _stream_id(head["max_deleted_id"])
         return STREAM_HEAD.pack(last, _number(head["entries_added"]), deleted)
-    except (ValueError, OverflowError, TypeError, KeyError):
+    except ValueError, OverflowError, TypeError, KeyError:
         raise ValueError(f'"stream" must be an object like {_STREAM_FORM}') from None
 
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 import sys
 import warnings
 from collections.abc import Callable, Generator, Iterable
-from typing import Any, TypedDict, TypeVar
+from typing import Any, TypedDict
 
 from engine.arguments import as_integer, as_list, invalid_argument
 from engine.errors import UsageError
@@ -16,8 +16,7 @@ from engine.kv.client.kinds import NoValue, WrongKind
 from engine.kv.client.operations import KeyValue, Page, PreparedRequest, Text, as_bytes
 from engine.kv.sharding import shard_of
 
-Result = TypeVar("Result")
-Steps = Generator[list[PreparedRequest], list[Any], Result]
+type Steps[Result] = Generator[list[PreparedRequest], list[Any], Result]
 """Type of a generator for a read that takes several rounds. It yields a list of requests to run
 concurrently, is sent their results, and finally returns the result of the read."""
 

@@ -441,7 +441,7 @@ class Store(Closeable):
             for plan, request in zip(plans, requests, strict=True)
         ]
 
-    def run_steps(self, steps: reads.Steps[reads.Result]) -> reads.Result:
+    def run_steps[Result](self, steps: reads.Steps[Result]) -> Result:
         """Drive a generator that yields lists of requests. Each list is run with `run_all`, and its
         results are sent back into the generator. Return the generator's return value."""
         reads.check_steps(steps)
@@ -450,7 +450,7 @@ class Store(Closeable):
             while True:
                 requests = steps.send(self.run_all(requests))
         except StopIteration as stop:
-            result: reads.Result = stop.value
+            result: Result = stop.value
             return result
 
     @property

@@ -60,7 +60,7 @@ def _parse_row(name: str, position: int, row: object, parse: Callable[..., Comma
         if not isinstance(row, list):
             raise TypeError(row)
         return parse(*row)
-    except (TypeError, ValueError, KeyError):
+    except TypeError, ValueError, KeyError:
         raise UsageError(
             f'Number {position} of "{name}" is invalid: {json.dumps(row)[:200]}. '
             f"{_COMPARE_FORM if name == 'if' else _describe_operations()}"

@@ -53,7 +53,7 @@ class StartState(Record):
     voters: tuple[int, ...] = ()
 
 
-def running_state(raft: "Raft", request: GetStartState) -> StartState:
+def running_state(raft: Raft, request: GetStartState) -> StartState:
     """Return the `StartState` with which a replica that is already running answers `request`."""
     current, role = raft.membership.current, raft.role
     member = current.member(request.sender)

@@ -25,7 +25,6 @@ from engine.kv.locks.fenced_protocol import (
     NotAcquired,
     Run,
     Steps,
-    T,
 )
 from engine.kv.locks.lock_keys import tagged_prefix
 from engine.runtime.forks import process_identity
@@ -166,7 +165,7 @@ class FencedLock(LockProtocol[Store]):
         while not stopped.wait(seconds):
             seconds = self._run(self._renew_in_block())
 
-    def _run(self, steps: Steps[T]) -> T:
+    def _run[T](self, steps: Steps[T]) -> T:
         try:
             step = next(steps)
             while True:

@@ -25,7 +25,6 @@ from engine.kv.locks.fenced_protocol import (
     NotAcquired,
     Run,
     Steps,
-    T,
 )
 from engine.runtime.forks import process_identity
 
@@ -136,7 +135,7 @@ class AsyncFencedLock(LockProtocol[AsyncStore]):
         while not stopped.done():
             await asyncio.wait([stopped], timeout=await self._run(self._renew_in_block()))
 
-    async def _run(self, steps: Steps[T], *, shielded: bool = False) -> T:
+    async def _run[T](self, steps: Steps[T], *, shielded: bool = False) -> T:
         """Drive one operation of `LockProtocol`: perform each request or watch that the generator
         yields, and return its result. With `shielded`, a request is sent even if the task is
         cancelled."""

@@ -20,7 +20,7 @@ from collections.abc import Callable, Generator
 from contextlib import suppress
 from inspect import iscoroutinefunction
 from time import monotonic
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from engine.arguments import as_flag, as_seconds, invalid_argument
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, OutcomeUnknown, RefusedError
@@ -87,9 +87,7 @@ class AnyStore(Protocol):
     def is_sharded(self) -> object: ...
 
 
-T = TypeVar("T")
-S = TypeVar("S", bound=AnyStore)
-Steps = Generator[Run | AwaitDeletion, Any, T]
+type Steps[T] = Generator[Run | AwaitDeletion, Any, T]
 """Type of a generator that implements an operation of a lock without I/O. It yields `Run` and
 `AwaitDeletion` instructions. The driver sends back each result, or throws the EngineError into it.
 """
@@ -129,7 +127,7 @@ def _name_text(name: object) -> str:
     raise invalid_argument("name", "text", name)
 
 
-class LockProtocol(Generic[S]):
+class LockProtocol[S: AnyStore]:
     """State and logic of a lock, shared by `FencedLock` and `AsyncFencedLock`. Its operations are
     generators that leave the I/O to those subclasses.
 
@@ -458,7 +456,7 @@ class LockProtocol(Generic[S]):
             except NotFoundError:
                 why = f"The lease of the lock {self.name} had ended before it was released."
                 raise LockLost(why) from None
-            except (ConnectionFailed, OutcomeUnknown):
+            except ConnectionFailed, OutcomeUnknown:
                 self.__unreleased = claim
                 raise
             if claim.token and not deleted:

@@ -99,7 +99,7 @@ class DiskWatch:
             return False
         try:
             share = self._measure()
-        except (OSError, EngineError):
+        except OSError, EngineError:
             return False  # the last measurement holds until the next check
         self._measure_at, self._measured_free = now + MEASURE_INTERVAL * share.replicas, free
         if share.replicas == replicas and abs(share.space - space) <= space // TOLERANCE:

@@ -31,7 +31,7 @@ def check_peer_releases(config: ReplicaConfig) -> None:
         if level >= PREVIOUS_LEVEL:
             return
         recorded = read_members(config.folder)
-    except (EngineError, OSError):
+    except EngineError, OSError:
         return  # the replica reports the problem when it opens its data
     if not recorded and member in config.initial_members:
         return  # founders start together, and would all wait for each other

@@ -203,7 +203,7 @@ class KvRequestHandler(RequestHandler):
         for link, body in others:
             try:
                 mode, frame = msgpack.unpackb(body, use_list=False, max_ext_len=0)
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 self.malformed += 1
                 continue
             if type(frame) is not bytes:
@@ -772,6 +772,6 @@ def frame_number(frame: bytes) -> int | None:
     """Return the number that the client gave to a frame, or None if it is malformed."""
     try:
         number = msgpack.unpackb(frame, use_list=False, max_ext_len=0)[0]
-    except (ValueError, TypeError, IndexError):
+    except ValueError, TypeError, IndexError:
         return None
     return number if type(number) is int and 0 <= number < 1 << 63 else None

@@ -18,7 +18,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from itertools import islice
-from typing import TypeAlias
 
 from engine.kv.commands import INTEGER_MAX
 from engine.kv.messages import (
@@ -76,8 +75,8 @@ REPORT_REVISIONS_MIN = 64
 """Minimum number of revisions between two `WatchProgress` reports to all clients, for each client
 beyond the first. With many clients, reports thus become rarer."""
 
-WatchMessage: TypeAlias = WatchEvents | WatchProgress
-WireEvent: TypeAlias = tuple[int, bytes, bool, bytes, int, int]
+type WatchMessage = WatchEvents | WatchProgress
+WireEvent = tuple[int, bytes, bool, bytes, int, int]
 GAP_KEYS_MAX = 10_000
 """Maximum number of keys in a watched range for which a watch may catch up by checking each key
 (`unchanged_until`) instead of reading the event history."""

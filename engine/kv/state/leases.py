@@ -33,7 +33,6 @@ import struct
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
-from typing import TypeAlias
 
 from engine.kernels.key_table import OrderedHashTable
 from engine.record import Record
@@ -57,7 +56,7 @@ number of the database follow it."""
 _TTL_BITS = 40
 _TTL = (1 << _TTL_BITS) - 1
 
-_LeaseKeys: TypeAlias = bytes | set[bytes]
+type _LeaseKeys = bytes | set[bytes]
 """Keys attached to a lease: a single key as plain bytes, or a set. Most leases have one key, and a
 set would take more memory than the rest of the lease."""
 

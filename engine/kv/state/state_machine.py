@@ -14,7 +14,7 @@ have applied the same entries have the same digest, unless one of them is corrup
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, TypeGuard, TypeVar
+from typing import Any, TypeGuard
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -48,8 +48,6 @@ HASH_BYTES = 1 << 17
 HISTORY_SLACK = 4 << 20
 """Bytes by which the event history may exceed its limit while a log entry is being applied. It is
 trimmed to the limit after the entry."""
-
-T = TypeVar("T")
 
 
 class KvStateMachine(StoreState):
@@ -263,7 +261,7 @@ class KvStateMachine(StoreState):
         return _started(_hash_tables(self._start_snapshots()))
 
 
-def _started(iterator: Iterator[T]) -> Iterator[T]:
+def _started[T](iterator: Iterator[T]) -> Iterator[T]:
     """Advance a generator to its first `yield`: it has captured the state by then, and its
     `finally` block runs when it is closed."""
     next(iterator)

@@ -61,7 +61,7 @@ def required_literals(pattern: str) -> tuple[list[bytes], bool] | None:
         # The parser is private: any release of Python may remove it or change its results.
         tree = re._parser.parse(pattern)  # type: ignore[attr-defined]
         best = analysis.sequence(tree, bool(tree.state.flags & re.IGNORECASE)).best()
-    except (AttributeError, LookupError, TypeError, ValueError, RecursionError):
+    except AttributeError, LookupError, TypeError, ValueError, RecursionError:
         return None
     if "" in best.strings:
         return None

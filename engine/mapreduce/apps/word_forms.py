@@ -79,7 +79,7 @@ def _load_stemmer(algorithm: str) -> Any:
     library = _library()
     try:
         return library.Stemmer(algorithm, 0)  # without a cache of its own
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         known = ", ".join(library.algorithms())
         raise UsageError(f"--stem {algorithm!r}: no such language; give one of {known}.") from None
 

@@ -189,7 +189,7 @@ class SortedTable:
                 table = open_range(files, segments, skipped, memory, self._measures)
                 yield from read_batches(table, rows, batch_rows)
 
-    def write(self, table_format: TableFormat) -> Generator[tuple[str, dict[str, Any]], None, None]:
+    def write(self, table_format: TableFormat) -> Generator[tuple[str, dict[str, Any]]]:
         """Run the tasks that format ranges of the table's rows. Yield the path or URL of each
         task's file and its result, in the order of the table."""
         tasks = [

@@ -22,7 +22,7 @@ class SparkRunner:
     def __init__(self, request: Request, folder: str) -> None:
         self._request, self._folder = request, folder
 
-    def __call__(self, phase: Phase) -> Generator[Any, None, None]:
+    def __call__(self, phase: Phase) -> Generator[Any]:
         from engine.mapreduce.spark.calls import call_on_executors  # executors do not need it
 
         calls = [(task, self._request.memory or MEMORY_BYTES) for task in phase.tasks]

@@ -36,7 +36,7 @@ class Phase(Record):
 
 
 if TYPE_CHECKING:
-    Runner = Callable[[Phase], Generator[Any, None, None]]
+    Runner = Callable[[Phase], Generator[Any]]
     """A function that runs the tasks of a `Phase` and yields their results in order. Once its
     generator is closed, no task is running."""
 

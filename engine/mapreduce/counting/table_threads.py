@@ -31,7 +31,7 @@ class ThreadRunner:
     def __init__(self, workers: int, memory: int, shows_progress: bool) -> None:
         self._workers, self._memory, self._shows_progress = workers, memory, shows_progress
 
-    def __call__(self, phase: Phase) -> Generator[Any, None, None]:
+    def __call__(self, phase: Phase) -> Generator[Any]:
         if phase.rows < PARALLEL_ROWS_MIN:
             return (_run(task, self._memory, lambda rows: None) for task in phase.tasks)
         threads = min(self._workers, len(phase.tasks))
@@ -55,7 +55,7 @@ class _Threads:
 
             self._bar = progress_bar.FractionBar(phase.name, monotonic())
 
-    def run(self, threads: int) -> Generator[Any, None, None]:
+    def run(self, threads: int) -> Generator[Any]:
         """Run the tasks, and yield their results in order.
 
         Only a few tasks are started ahead of the result that the caller is waiting for, since their

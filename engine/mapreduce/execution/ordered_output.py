@@ -78,7 +78,7 @@ class OrderedOutput(TaskOutput):
                 writer.write(data, count)
         return writer.lines, writer.lines, writer.size, writer.digest
 
-    def _pieces(self, partition: Partition, form: OutputFormat) -> Generator[Any, None, None]:
+    def _pieces(self, partition: Partition, form: OutputFormat) -> Generator[Any]:
         """Yield the contents of one output file in order, as tuples (number of rows, their bytes).
 
         If map tasks have stored encoded pairs instead of finished rows, these are formatted first.

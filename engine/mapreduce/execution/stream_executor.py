@@ -92,7 +92,7 @@ class StreamExecutor(PythonExecutor):
 
     def _combined(
         self, batches: Iterable[list[str]], subject: str, variables: dict[str, str]
-    ) -> Generator[list[str], None, None]:
+    ) -> Generator[list[str]]:
         """Yield the lines that the combine command prints for the map output of one block."""
         self._table.reserve(memory := self.config.memory // 2)
         for text in _sorted_texts(batches, memory):
@@ -137,14 +137,14 @@ class StreamExecutor(PythonExecutor):
 
     def _pipe(
         self, method: str, text: str, subject: str, variables: dict[str, str]
-    ) -> Generator[list[str], None, None]:
+    ) -> Generator[list[str]]:
         with self._temporary_file() as source:
             source.write(text.encode())
             yield from self._run_command(method, source, subject, variables)
 
     def _run_command(
         self, method: str, source: IO[bytes], subject: str, variables: dict[str, str]
-    ) -> Generator[list[str], None, None]:
+    ) -> Generator[list[str]]:
         """Yield the lines that a command prints, in batches. Raises AttemptFailed if it fails."""
         from subprocess import PIPE, Popen
 

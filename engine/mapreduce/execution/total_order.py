@@ -224,7 +224,7 @@ class _Sampler:
                     read_whole(self._documents, entry, name, STREAM_BLOCK_BYTES), len(numbers)
                 )
                 return [blocks[number :: len(numbers)] for number in range(len(numbers))]
-        except (EngineError, OSError):
+        except EngineError, OSError:
             return [()] * len(numbers)
         spans = list(pairwise([0, *ends]))
         found: list[Iterable[Block]] = []
@@ -244,7 +244,7 @@ class _Sampler:
             pairs = (pair for block in blocks for pair in islice(self._records(block), share))
             for document, some in groupby(islice(pairs, self._limit), lambda one: one[0].document):
                 keys += self._keys_of_split(document, [record for _, record in some])
-        except (EngineError, OSError):
+        except EngineError, OSError:
             return []  # the task of this split reports it
         step = max(1, -(-len(keys) // KEYS_PER_PLACE))
         return [(key, step) for key in sorted(keys)[step // 2 :: step]]
@@ -275,7 +275,7 @@ class _Sampler:
 
                 pairs = pairs_of_columns(pairs, self._job)
             return [encode_key(self._job.keys, key)[:KEY_BYTES_MAX] for key, _ in pairs]
-        except (Exception, SystemExit):
+        except Exception, SystemExit:
             return []  # the task of this split reports or skips the record
 
 

@@ -13,8 +13,8 @@ from itertools import chain
 from engine.mapreduce.document_names import NO_TEXT, PARTLY_READ
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.blocks import Block, Document, Reading, RecordReader
-from engine.mapreduce.inputs.decoding.compression import DamagedInput
 from engine.mapreduce.inputs.decoding.decoder_threads import DecoderThreads
+from engine.mapreduce.inputs.decoding.decompression import DamagedInput
 from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.decoding.unpacking import DamagedDocument, OpenInput, Unpacker
 from engine.mapreduce.inputs.document_counts import (
@@ -196,7 +196,7 @@ class DocumentReader:
         size: int,
         *,
         bundles: bool = False,
-    ) -> Generator[Block, None, None]:
+    ) -> Generator[Block]:
         """Yield all records of a file, in blocks of about `size` bytes.
 
         `open_file` may be called twice. With `bundles`, small members of tar archives are not yet
@@ -226,7 +226,7 @@ class DocumentReader:
         blocks = self._read_files(files(), unpacker, notes, names, size, read_input)
         return blocks if bundles else self.expand(blocks, size)
 
-    def expand(self, blocks: Iterable[Block], size: int) -> Generator[Block, None, None]:
+    def expand(self, blocks: Iterable[Block], size: int) -> Generator[Block]:
         """Turn the blocks from `read(..., bundles=True)` into blocks of records.
 
         Bundles of tar members are unpacked, the text of raw documents is extracted, and the
@@ -261,7 +261,7 @@ class DocumentReader:
         names: tuple[str, str, str],
         size: int,
         read_input: Callable[[OpenInput], Iterable[Block]] | None,
-    ) -> Generator[Block, None, None]:
+    ) -> Generator[Block]:
         """Yield the blocks of records of each of the unpacked `files`. Observations about a file
         (`InputNote`s) follow its records, in a special block of the format `NOTES`."""
         has_begun = read_input is None

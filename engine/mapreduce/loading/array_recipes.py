@@ -115,14 +115,7 @@ def map_file(path: str, offset: int, size: int, is_writable: bool) -> mmap.mmap:
 def attach_shared_memory(kind: Any, name: str) -> Any:
     """Open an existing `SharedMemory` block without registering it with the resource tracker of
     `multiprocessing`, which would delete the block when this worker exits."""
-    if sys.version_info >= (3, 13):
-        return kind(name, track=False)
-    tracker: Any = sys.modules["multiprocessing.resource_tracker"]
-    register, tracker.register = tracker.register, lambda *resource: None
-    try:
-        return kind(name)
-    finally:
-        tracker.register = register
+    return kind(name, track=False)
 
 
 def make_array(kind: Any, *arguments: Any) -> Any:

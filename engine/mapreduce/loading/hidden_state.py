@@ -54,7 +54,7 @@ def _has_one_result(cached: Any) -> bool:
     function = cached.__wrapped__
     if type(function) is not FunctionType or not is_user_module(function.__module__):
         return False
-    from inspect import signature
+    from engine.signatures import signature
 
     has_inputs = function.__closure__ or signature(function).parameters
     return cached.cache_info().currsize == 1 and not has_inputs

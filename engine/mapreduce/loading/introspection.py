@@ -54,7 +54,7 @@ def instance_attributes(value: Any) -> dict[str, Any]:
     """Return the attributes of an object itself, without those of its class."""
     try:
         return dict(object.__getattribute__(value, "__dict__"))
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         return {}
 
 

@@ -77,7 +77,7 @@ def imported_names(source: bytes, own_package: str) -> Iterator[str]:
 
     try:
         tree = ast.parse(source)
-    except (SyntaxError, ValueError):  # edited after the import, or compiled
+    except SyntaxError, ValueError:  # edited after the import, or compiled
         return
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):

@@ -67,7 +67,7 @@ def locations(name: str) -> list[str]:
     """Return the file of a top-level module or the folders of a package, without importing it."""
     try:
         spec = importlib.util.find_spec(name)
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return []
     if spec is None:
         return []

@@ -21,7 +21,6 @@ import gc
 import linecache
 import os
 import struct
-import sys
 import types
 import typing
 import weakref
@@ -233,7 +232,7 @@ def part_recipe(value: Any) -> Recipe | None:
         return _with_attributes(value, make_cache, value.__wrapped__, value.cache_parameters())
     if kind in (typing.TypeVar, typing.TypeVarTuple, typing.ParamSpec):
         return Recipe(kind, (value.__name__,))
-    if kind is getattr(typing, "TypeAliasType", None):  # its value may refer to itself
+    if kind is typing.TypeAliasType:  # its value may refer to itself
         return Recipe(make_alias, (kind, value.__name__, value.__type_params__))
     if kind is typing.NewType:
         return Recipe(kind, (value.__name__, value.__supertype__))
@@ -307,11 +306,9 @@ def function_recipe(function: FunctionType, space: Any, variables: Iterable[str]
 
 
 def _annotations(definition: Any) -> dict[str, Any]:
-    if isinstance(definition, type) and sys.version_info < (3, 14):
-        return dict(vars(definition).get("__annotations__", {}))
     try:
         return dict(definition.__annotations__)
-    except NameError:  # from Python 3.14 on, they are evaluated here
+    except NameError:  # they are evaluated here
         return {}
 
 

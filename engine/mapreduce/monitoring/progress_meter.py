@@ -121,7 +121,7 @@ class ProgressMeter:
             with open_run(run.path, job=planned.job, partitions=planned.partitions) as reader:
                 rows = ([segment[1] for segment in one.segments] for one in reader.sections)
                 return [sum(column) for column in zip(*rows, strict=True)]
-        except (DamagedData, OSError):
+        except DamagedData, OSError:
             return []  # the reducer that needs the run reports this
 
     # --- estimating ---

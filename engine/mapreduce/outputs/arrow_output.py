@@ -86,7 +86,7 @@ def _stored_schema(schema: bytes) -> tuple[Any, list[int]]:
         try:
             parquet.ParquetWriter(sink := pa.BufferOutputStream(), pa.schema([field])).close()
             fields[index] = parquet.ParquetFile(sink.getvalue()).schema_arrow[0]
-        except (pa.ArrowException, OSError):
+        except pa.ArrowException, OSError:
             lacking.append(index)
     return pa.schema(fields), lacking
 

@@ -259,7 +259,7 @@ class OutputDirectory:
         """Delete the scratch directory of a killed job. That job's journal gives its path."""
         try:
             records = self.read_journal()
-        except (EngineError, OSError):
+        except EngineError, OSError:
             return  # it is unreadable, and will be deleted
         scratch = getattr(records[0], "scratch", "") if records else ""
         if os.path.basename(scratch).startswith(SCRATCH_PREFIX):
@@ -563,7 +563,7 @@ def _read_manifest_file(path: str) -> dict[str, Any] | None:
     try:
         with open(path, "rb") as file:
             return parse_manifest(file)
-    except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
+    except FileNotFoundError, NotADirectoryError, IsADirectoryError:
         return None
 
 

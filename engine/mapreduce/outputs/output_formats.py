@@ -9,7 +9,6 @@ job are given the same ones (`common_columns`).
 from __future__ import annotations
 
 import os
-from sys import version_info
 
 from engine.errors import JobFailed, UsageError
 from engine.kernels.checksum import crc32c
@@ -25,13 +24,11 @@ FORMATS = ("text", "csv", "jsonl", "parquet", "pairs")
 SPREADSHEET = "spreadsheet"
 """Name of the format of `--spreadsheet`, a kind of CSV."""
 _TABLES = ("csv", SPREADSHEET, "parquet")
-ZSTD_MODULE = "compression.zstd" if version_info >= (3, 14) else "backports.zstd"
-"""Module that reads and writes zstd; the backport is installed by the extra `zstd`."""
 COMPRESSIONS = {
     "gzip": (".gz", "gzip"),
     "bz2": (".bz2", "bz2"),
     "xz": (".xz", "lzma"),
-    "zstd": (".zst", ZSTD_MODULE),
+    "zstd": (".zst", "compression.zstd"),
 }
 """Suffix and module of each compression."""
 PARQUET_COMPRESSIONS = ("", "gzip", "zstd")
@@ -234,11 +231,9 @@ class OutputFormat(Record):
         try:
             return import_module(name)
         except ImportError as error:
-            from engine.extras import install_advice
-
-            is_extra = name == "backports.zstd"
-            advice = install_advice("zstd") if is_extra else "use a Python that has it."
-            raise UsageError(f"--compress {self.compression} needs {name}; {advice}") from error
+            raise UsageError(
+                f"--compress {self.compression} needs {name}; use a Python that has it."
+            ) from error
 
     def table(self) -> Any:
         """Return the writer and reader for this format: a `CsvTable` for CSV, or the module

@@ -309,6 +309,10 @@ def _scalar_to_json(value: Any) -> Any:
         return value if isfinite(value) else _encode_json(value)  # "NaN", "Infinity"
     if type(value) is bytes:
         return b2a_base64(value, newline=False).decode()
+    if isinstance(value, datetime) and (rest := nanoseconds_of(value)):
+        # pandas would put the nanoseconds into a UTC offset that has seconds.
+        text = value.isoformat(timespec="microseconds")
+        return text[:26] + str(rest[0]).zfill(3) + text[26:]
     if isinstance(value, date | time):
         return value.isoformat()
     if isinstance(value, timedelta):

@@ -157,7 +157,7 @@ def _with_one_dictionary(group: Any) -> list[Any]:
 
     try:
         return [group.unify_dictionaries()]
-    except (pyarrow.ArrowInvalid, pyarrow.ArrowNotImplementedError):
+    except pyarrow.ArrowInvalid, pyarrow.ArrowNotImplementedError:
         return [pyarrow.Table.from_batches([batch]) for batch in group.to_batches()]
 
 

@@ -16,7 +16,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache
 from types import NoneType, UnionType
-from typing import Any, Union, get_args, get_origin, get_type_hints
+from typing import Any, TypeAliasType, Union, get_args, get_origin, get_type_hints
 
 from engine.errors import JobFailed, UsageError
 from engine.kernels.numpy_values import array_items, is_array, nanoseconds_of, python_scalar
@@ -290,6 +290,8 @@ def writes_structs(job: JobOrClass) -> bool:
 def _declared_kind(declared: Any, structs: bool, depth: int) -> Kind:
     """Convert a Python type from `output_columns`, such as `list[int]`, to a column type. Raises
     TypeError, or NameError for an unknown annotation."""
+    if isinstance(declared, TypeAliasType) and depth <= DEPTH_MAX:
+        return _declared_kind(declared.__value__, structs, depth + 1)
     origin = get_origin(declared) or declared
     inner = [one for one in get_args(declared) if one not in (NoneType, ...)]
     if origin in (Union, UnionType) and len(inner) == 1:

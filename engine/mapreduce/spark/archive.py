@@ -3,7 +3,7 @@
 ::
 
     lib/engine, lib/msgpack    the engine with its compiled kernels, and what its tasks import
-    lib/isal, lib/backports    the decoders of gzip and zstd, if they are installed here
+    lib/isal                   the decoder of gzip, if it is installed here
     files/ABSOLUTE/PATH        the job's file, the user's modules that it imports, its shipped files
     state                      code and values of the job's program, if it has one
     paths                      working directory and import path, as on the driver
@@ -37,7 +37,7 @@ from engine.mapreduce.spark.messages import ArchiveFile, pack, unpack
 if TYPE_CHECKING:
     from engine.mapreduce.messages import JobConfig
 
-_LIBRARIES = ("engine", "msgpack", "isal", "backports.zstd")
+_LIBRARIES = ("engine", "msgpack", "isal")
 
 
 # --- on the driver -------------------------------------------------------------------------------
@@ -56,10 +56,9 @@ class JobArchive:
         self._files = {f"files{path}": path for path in (*modules, *_shipped_files(cls))}
         for name in _LIBRARIES:
             for folder in locations(name)[:1]:
-                target = f"lib/{name.replace('.', '/')}"
                 for path in modules_below(folder):
                     if not path.startswith(f"{ENGINE_FOLDER}testing{os.sep}"):
-                        self._files[target + path.removeprefix(folder)] = path
+                        self._files[f"lib/{name}{path.removeprefix(folder)}"] = path
         self._data = {
             "paths": pack((os.getcwd(), roots)),
             "state": encode_state(state) if state else b"",

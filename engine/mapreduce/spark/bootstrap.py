@@ -103,8 +103,7 @@ def _make_unpack(archive: ArchiveFile) -> Callable[[str], None]:
                 if hashlib.file_digest(copy, "sha256").hexdigest() != digest:
                     raise failure(f"found {shown} changed; run the job again.")
             with tarfile.open(f"{folder}/archive") as tar:
-                tar.extraction_filter = getattr(tarfile, "tar_filter", None)
-                tar.extractall(f"{folder}/files")
+                tar.extractall(f"{folder}/files", filter="tar")
             try:
                 os.rename(f"{folder}/files", root)
             except OSError:
@@ -149,7 +148,7 @@ def _make_import_engine(library: str) -> Callable[[str], None]:
         if reason := load_error(f"{folder}/engine/kernels"):
             try:
                 has_own = __import__("engine.kernels.shuffle").__version__ == version
-            except (ImportError, AttributeError):
+            except ImportError, AttributeError:
                 has_own = False
             if not has_own:
                 raise failure(

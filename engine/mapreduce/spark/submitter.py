@@ -1,4 +1,4 @@
-"""Runs submissions as Spark jobs in a session, classic or Spark Connect, of version 3.5 or later.
+"""Runs submissions as Spark jobs in a session, classic or Spark Connect, of version 4 or later.
 
 It changes no setting of the session and adds no file to it, since the session may be the caller's.
 """
@@ -33,7 +33,8 @@ from engine.mapreduce.spark.resources import read_settings
 from engine.mapreduce.spark.shared_folder import open_folder
 from engine.mapreduce.spark.status_reader import StatusReader
 
-VERSION_MIN = (3, 5)
+VERSION_MIN = 4
+"""Earlier versions of pyspark crash when they pickle a function on Python 3.14."""
 STATUS_SECONDS = 1.0
 CANCEL_SECONDS = 2.0
 """Time to wait after a task has failed before the Spark job is cancelled. If the job ends by itself
@@ -65,10 +66,6 @@ _KNOWN_FAILURES = (
         r"All masters are unresponsive",
         "No Spark master answers at this address; give the spark:// address that its log shows.",
     ),
-    (
-        r"sun\.misc\.Unsafe or java\.nio\.DirectByteBuffer",
-        "The Arrow of this Spark needs Java 17 or earlier; run its executors with that.",
-    ),
 )
 """Patterns in Spark's exceptions, and the sentences that explain them."""
 
@@ -88,9 +85,9 @@ def explain_failure(text: str) -> str:
 
 def check_version(version: str, what: str) -> None:
     """Raise UsageError for a version of Spark that lacks what the tasks need."""
-    if tuple(map(int, re.findall(r"\d+", version)[:2])) < VERSION_MIN:
+    if int(version.partition(".")[0]) < VERSION_MIN:
         raise UsageError(
-            f"{what} has version {version}, but jobs need Spark 3.5 or later; update it."
+            f"{what} has version {version}, but jobs need Spark 4 or later; update it."
         )
 
 

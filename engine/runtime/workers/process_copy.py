@@ -46,14 +46,13 @@ class ProcessState:
 
 def fork_copy(title: str, run: Callable[[], None]) -> Fork:
     """Fork this process, and call `run` in the child after detaching the child from the program's
-    streams, log buffers, event loop and child processes."""
+    streams, log buffers and child processes."""
 
     def run_in_copy() -> None:
         gc.freeze()  # or a collection would run the finalizers of the program's garbage
         _use_own_streams()
         _display_as_text()
         _log_without_buffers()
-        _leave_event_loop()
         _leave_multiprocessing()
         run()
 
@@ -135,14 +134,6 @@ def _log_without_buffers() -> None:
         for reference in sys.modules["logging"]._handlerList:
             if isinstance(handler := reference(), handlers.MemoryHandler):
                 handler.buffer, handler.capacity = [], 1
-
-
-def _leave_event_loop() -> None:
-    """Let `asyncio.get_event_loop` create a new loop, as it does in a fork from Python 3.12 on."""
-    policy: Any = getattr(sys.modules.get("asyncio.events"), "_event_loop_policy", None)
-    if hasattr(policy, "_local"):
-        _replaced.append(policy._local)
-        policy._local = type(policy._local)()
 
 
 def _leave_multiprocessing() -> None:

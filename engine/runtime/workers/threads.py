@@ -81,7 +81,7 @@ def _missed_among(threads: set[int], memory: MemoryMap) -> str:
     for thread in sorted(threads):
         try:
             found = _describe_if_missed(thread, memory)
-        except (FileNotFoundError, ProcessLookupError):  # it has ended
+        except FileNotFoundError, ProcessLookupError:  # it has ended
             continue
         except OSError:  # the system does not show where threads wait
             found = "a thread of a library"

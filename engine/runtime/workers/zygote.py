@@ -153,7 +153,7 @@ class ZygoteStarter:
                 self._channel.sendmsg([packet], [rights], socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
             except BlockingIOError:
                 return
-            except (BrokenPipeError, ConnectionResetError):
+            except BrokenPipeError, ConnectionResetError:
                 self._unsent.clear()  # the zygote died, as `events` will report
                 return
             self._unsent.popleft()
@@ -202,7 +202,7 @@ class ZygoteStarter:
 def _receive(channel: socket.socket) -> tuple[bytes, int]:
     """Return the next packet and the descriptor that came with it (-1 if none). The packet is b""
     if the channel is closed. Raises BlockingIOError if no packet has arrived."""
-    # Not socket.recv_fds: before 3.12 it ignores its flags, and the descriptor has no CLOEXEC.
+    # Not socket.recv_fds: it ignores its flags, and the descriptor has no CLOEXEC.
     ancillary_bytes = socket.CMSG_SPACE(struct.calcsize("i"))
     flags = socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC
     try:

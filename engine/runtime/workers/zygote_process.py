@@ -108,5 +108,5 @@ class Zygote:
                 self._channel.send(pack(*answer))
             else:
                 socket.send_fds(self._channel, [pack(*answer)], [fd])
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             pass  # the parent ended; the next read returns nothing

@@ -256,7 +256,7 @@ def read_configuration(file: LocalFile, backup: Snapshot) -> ShardConfiguration:
             version, configuration = unpack_chunk(first)
             if version == VERSION:
                 return decode_sharding(configuration)
-    except (ValueError, TypeError):  # DecodeError is a ValueError
+    except ValueError, TypeError:  # DecodeError is a ValueError
         pass
     raise DamagedData(backup.name, 0, "it is not a backup of a sharded store")
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from engine.errors import ConnectionFailed
 from engine.kv.admin.cluster_control import current_leader
@@ -24,8 +24,6 @@ from engine.shards.messages import GroupShards
 
 ANSWER_SECONDS = 2.0
 """Time after which a group or shard controller that has not answered counts as down."""
-
-Answer = TypeVar("Answer")
 
 
 class Deployment(ABC):
@@ -95,7 +93,7 @@ class Deployment(ABC):
         clients = self.endpoints(group).clients
         return GroupClient(clients, timeout=timeout, **self.connection_options)
 
-    def ask_groups(
+    def ask_groups[Answer](
         self, ask: Callable[[GroupClient], Answer], groups: Iterable[int] | None = None
     ) -> dict[int, Answer | None]:
         """Call `ask` with a client of each of `groups` (by default all), in parallel, and return

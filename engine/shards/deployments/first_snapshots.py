@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeAlias
 
 from engine.kv.admin.backup import NewCluster
 from engine.kv.format_level import CURRENT_LEVEL
@@ -26,7 +25,7 @@ from engine.shards.registry import OLDEST_CONFIGURATION, REGISTRY_KEY, Registry,
 FIRST_ENTRY = FIRST_TERM = 1
 """Log index and term of the snapshot with which a new group or a new shard controller starts."""
 
-NewPart: TypeAlias = NewCluster | InitialSnapshot
+type NewPart = NewCluster | InitialSnapshot
 """New replicas of a group or of the controller, on this machine or in the folders of hosts."""
 
 

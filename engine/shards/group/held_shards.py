@@ -3,8 +3,6 @@ and arriving from another group. `engine.shards.group.group_state` describes the
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 from engine.errors import DamagedData
 from engine.kernels.checksum import crc32c
 from engine.kv.state.snapshot_codec import SnapshotLoader
@@ -12,7 +10,7 @@ from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import Nanos
 from engine.shards.group.log_commands import SNAPSHOT_CHUNK, ShardItem
 
-Tap: TypeAlias = list[ShardItem]
+type Tap = list[ShardItem]
 """Log entries applied to a shard since its transfer to another group began. They are sent after the
 shard's snapshot."""
 

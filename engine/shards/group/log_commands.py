@@ -11,7 +11,6 @@ to its next owner; it identifies a move, so a command that arrives too late has 
 """
 
 # No `from __future__ import annotations` here: the codec needs the types.
-from typing import TypeAlias
 
 from engine.kv.sharding import ShardConfiguration
 from engine.record import Record
@@ -23,7 +22,7 @@ COMMAND_VERSION = 2
 key/value entries."""
 SNAPSHOT_CHUNK = -1
 
-ShardItem: TypeAlias = tuple[int, tuple[bytes, ...]]
+ShardItem = tuple[int, tuple[bytes, ...]]
 """Item in the transfer of a shard to another group. It is either a snapshot chunk, as
 (`SNAPSHOT_CHUNK`, (chunk,)), or a log entry that followed the snapshot, as (time, request frames).
 """
@@ -125,7 +124,7 @@ class RecordOldLocks(Record):
     keys: tuple[bytes, ...]
 
 
-LogCommand: TypeAlias = (
+LogCommand = (
     EnableSharding
     | AdoptConfiguration
     | LoadShard

@@ -135,7 +135,7 @@ class ShardRequestHandler(ControllerRequestHandler):
                 continue
             try:
                 _, content = msgpack.unpackb(body, use_list=False, max_ext_len=0)
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 self.malformed += 1
                 continue
             frames = content if type(content) is tuple else (content,)

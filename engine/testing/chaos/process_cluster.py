@@ -30,7 +30,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from tempfile import mkdtemp
-from typing import IO, TypeAlias
+from typing import IO
 
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, UsageError
@@ -50,7 +50,7 @@ A start takes half a second of processor time, and took over 20 s where five pro
 overloaded machine.
 """
 
-Process: TypeAlias = "subprocess.Popen[bytes] | KeptProcess"
+type Process = subprocess.Popen[bytes] | KeptProcess
 
 
 class Node:

@@ -13,7 +13,7 @@ def is_member(process: psutil.Process, group: int) -> bool:
     try:
         in_group = process.pid not in (0, os.getpid()) and os.getpgid(process.pid) == group
         return in_group and process.status() != psutil.STATUS_ZOMBIE
-    except (OSError, psutil.Error):
+    except OSError, psutil.Error:
         return False
 
 

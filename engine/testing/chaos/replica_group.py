@@ -256,7 +256,7 @@ class ReplicaGroup(Closeable):
         """Return a member's status; None if it does not respond."""
         try:
             return self.admin_client(name).status()
-        except (ConnectionFailed, OutcomeUnknown):
+        except ConnectionFailed, OutcomeUnknown:
             self.close_admin_connections(name)
             return None
 

@@ -21,7 +21,6 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
-from typing import TypeVar
 
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError
@@ -50,8 +49,6 @@ STATUS_SECONDS = 5.0
 KEPT_CONFIGURATIONS = 2
 """Number of the earliest configurations that are never deleted from the controller, because a group
 that starts with empty folders would begin with them."""
-
-Result = TypeVar("Result")
 
 
 class ShardedStore(Deployment, Closeable):
@@ -110,14 +107,14 @@ class ShardedStore(Deployment, Closeable):
         self._disconnect()
         self.other.close()
 
-    def _retry(self, attempt: Callable[[], Result]) -> Result:
+    def _retry[Result](self, attempt: Callable[[], Result]) -> Result:
         """Call `attempt`, and retry until the timeout if it fails to connect or has an unknown
         outcome, as it does during an election."""
         deadline = Deadline(self._timeout, POLL_SECONDS)
         while True:
             try:
                 return attempt()
-            except (ConnectionFailed, OutcomeUnknown):
+            except ConnectionFailed, OutcomeUnknown:
                 if not deadline.wait():
                     raise
 

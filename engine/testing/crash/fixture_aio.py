@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any, TextIO
 
 from engine.errors import UsageError
+from engine.signatures import signature
 from engine.testing.crash.sandbox import descriptors_within
 from engine.testing.crash.settings import (
     FAILURE_KINDS,
@@ -91,7 +92,7 @@ def _run(captured: Sequence[TextIO], function: Any) -> None:
 
 def _takes_output(check: Any) -> bool:
     try:
-        inspect.signature(check).bind()
+        signature(check).bind()
     except TypeError:
         return callable(check)
     return False

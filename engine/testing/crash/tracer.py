@@ -38,7 +38,7 @@ PATH_BYTES = 4096
 AF_UNIX = b"\1\0"
 
 EXECUTE, EXECUTE_BESIDE_OTHERS = 0, -1
-Observation = Generator[int, int | None, None]
+Observation = Generator[int, int | None]
 """Generator with which an observer follows one system call. It is started before the call executes.
 
 `yield EXECUTE` runs the call and returns its result, or None if the thread died. `yield
@@ -324,7 +324,7 @@ class Tracer:
             self._active = 0
         try:
             wanted = observation.send(result)
-        except (StopIteration, ProcessLookupError):
+        except StopIteration, ProcessLookupError:
             self._observations.pop(thread, None)
         except OSError as error:
             self._observations.pop(thread, None)

@@ -8,7 +8,6 @@ type that fails less often is used.
 from __future__ import annotations
 
 import dataclasses
-import inspect
 import typing
 from collections import abc
 from collections.abc import Callable
@@ -24,6 +23,7 @@ from uuid import UUID
 from engine.errors import UsageError
 from engine.replicated.calls import pack_arguments, run_in_program
 from engine.replicated.definition import ReplicatedClass
+from engine.signatures import signature
 
 WORDS = ("ant", "bee", "cat", "dog", "eel", "fox")
 TRIAL_CALLS, TRIALS_MAX, DEPTH_MAX = 12, 32, 4
@@ -52,6 +52,8 @@ def _draw_for(hint: Any, depth: int = 0) -> Draw:
     """Return a function that draws values of a type. Raises TypeError."""
     if depth > DEPTH_MAX:
         raise TypeError(hint)
+    if isinstance(hint, typing.TypeAliasType):
+        return _draw_for(hint.__value__, depth + 1)
     hint = getattr(hint, "__supertype__", str if hint in (Any, object) else hint)
     origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
     if origin in _SIMPLE:
@@ -61,7 +63,7 @@ def _draw_for(hint: Any, depth: int = 0) -> Draw:
     if isinstance(origin, type) and issubclass(origin, Enum):
         return lambda rng: rng.choice(list(origin))
     if dataclasses.is_dataclass(origin) or hasattr(origin, "_fields"):
-        hints, names = typing.get_type_hints(origin), inspect.signature(origin).parameters
+        hints, names = typing.get_type_hints(origin), signature(origin).parameters
         fields = {name: _draw_for(hints.get(name, str), depth + 1) for name in names}
         return lambda rng: origin(**{name: draw(rng) for name, draw in fields.items()})
     draws = [_draw_for(one, depth + 1) for one in arguments if one is not ...] or [_SIMPLE[str]]
@@ -83,7 +85,7 @@ class MethodCalls:
     def __init__(self, definition: ReplicatedClass, method: str) -> None:
         self._definition, self._method = definition, method
         function = getattr(definition.cls, method)
-        _, *parameters = inspect.signature(function).parameters.values()
+        _, *parameters = signature(function).parameters.values()
         self._parameters = [one for one in parameters if one.kind != one.VAR_KEYWORD]
         self.draws: dict[str, Draw] = {}
         self.untyped: list[str] = []
@@ -95,7 +97,7 @@ class MethodCalls:
                     self.draws[one.name] = _draw_for(type(one.default))
                 else:
                     self.untyped.append(one.name)
-            except (TypeError, NameError):
+            except TypeError, NameError:
                 raise UsageError(
                     f"No values can be made for {one.name} of {definition.name}.{method}: give "
                     "--calls with a function that returns a method and its arguments."

@@ -77,7 +77,7 @@ def diagnose(class_name: str, history: str, seconds: float) -> Diagnosis | None:
             stack.callback(process.kill)
         try:
             first, *others = [json.loads(one.communicate(timeout=seconds)[0]) for one in processes]
-        except (subprocess.TimeoutExpired, ValueError):
+        except subprocess.TimeoutExpired, ValueError:
             return None
     suspects = [*first["reads"].values(), *first["changes"].values()]
     return Diagnosis(_cause(first, [other["steps"] for other in others]), suspects)

@@ -47,6 +47,7 @@ REPLICA_MODULES = (
     "engine.kv.cluster_config",
     "engine.store_replica",
     "engine.wire.listening_socket",
+    *("locale", "_colorize"),  # argparse imports them when a parser is created
 )
 """Modules that the keeper imports once for all replicas."""
 REDIS_MODULES = ("engine.redis.gateway",)

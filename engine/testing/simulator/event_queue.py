@@ -12,13 +12,10 @@ from collections.abc import Callable
 from hashlib import blake2b
 from heapq import heappop, heappush
 from math import log
-from typing import TypeVarTuple
 
 from engine.sansio import Nanos
 
 MILLISECOND: Nanos = 1_000_000
-
-Args = TypeVarTuple("Args")
 
 
 class Crashed(Exception):
@@ -48,17 +45,19 @@ class EventQueue:
         self._heap: list[tuple[Nanos, int, Callable[..., None], tuple[object, ...]]] = []
         self._count = 0
 
-    def schedule(self, delay: Nanos, action: Callable[[*Args], None], *arguments: *Args) -> None:
+    def schedule[*Args](
+        self, delay: Nanos, action: Callable[[*Args], None], *arguments: *Args
+    ) -> None:
         self._count += 1
         heappush(self._heap, (self.now + delay, self._count, action, arguments))
 
-    def schedule_random(
+    def schedule_random[*Args](
         self, mean: Nanos, action: Callable[[*Args], None], *arguments: *Args
     ) -> None:
         """Schedule an action after an exponentially distributed delay."""
         self.schedule(self.exponential_delay(mean), action, *arguments)
 
-    def schedule_within(
+    def schedule_within[*Args](
         self, limit: Nanos, action: Callable[[*Args], None], *arguments: *Args
     ) -> None:
         """Schedule an action after a uniformly distributed delay below `limit`."""

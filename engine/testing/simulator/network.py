@@ -9,13 +9,12 @@ or over two connections.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from engine.record import Record
 from engine.sansio import Nanos
 from engine.testing.simulator.event_queue import MILLISECOND, EventQueue
 
-Message = TypeVar("Message")
 LATE_DELAY: Nanos = 400 * MILLISECOND
 
 
@@ -54,7 +53,7 @@ class Network:
         self._incarnations[pipe] = self._incarnations.get(pipe, 0) + 1
         self._arrivals.pop(pipe, None)
 
-    def send(
+    def send[Message](
         self,
         pipe: Hashable,
         deliver: Callable[[Message], None],
@@ -83,7 +82,7 @@ class Network:
             later = arrival - queue.now + queue.exponential_delay(20 * faults.delay)
             queue.schedule(later, self._deliver, pipe, incarnation, deliver, message)
 
-    def _deliver(
+    def _deliver[Message](
         self, pipe: Hashable, incarnation: int, deliver: Callable[[Message], None], message: Message
     ) -> None:
         if self._incarnations.get(pipe, 0) == incarnation:

@@ -174,7 +174,9 @@ class SimulationRunner:
         import argparse
 
         parser = argparse.ArgumentParser(
-            prog=f"engine sim {self.name}", description=f"Run {self.name} in the simulator."
+            prog=f"engine sim {self.name}",
+            description=f"Run {self.name} in the simulator.",
+            color=False,
         )
         add = parser.add_argument
         add("--seed", type=int, default=1, help="replay this seed (default 1)")

@@ -12,7 +12,7 @@ from itertools import islice
 
 from engine.errors import UsageError
 from engine.kernels.bzip2_bits import BLOCK_MAGIC, END_MAGIC, find_magic, shift_left
-from engine.mapreduce.inputs.decoding.compression import decompress
+from engine.mapreduce.inputs.decoding.decompression import decompress
 from engine.mapreduce.inputs.decoding.source import DamagedInput, Source
 from targets import cut
 
@@ -45,7 +45,7 @@ def _compare(data: bytes) -> None:
     try:
         pieces = decompress("a", Source(b"", iter(cut(data))), name, lambda: None)
         found = b"".join(islice(pieces, _PIECES_MAX))
-    except (DamagedInput, UsageError):
+    except DamagedInput, UsageError:
         found = None
     expected, rest = b"", data
     try:
@@ -56,7 +56,7 @@ def _compare(data: bytes) -> None:
                 assert found is None or not decoder.needs_input
                 return
             rest = decoder.unused_data
-    except (OSError, lzma.LZMAError, MemoryError):
+    except OSError, lzma.LZMAError, MemoryError:
         assert found is None or name == "bzip2"  # whose limit for the size of blocks is ignored
     else:
         assert found is not None

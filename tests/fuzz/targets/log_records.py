@@ -174,7 +174,7 @@ def check_journal(data: bytes) -> None:
         path.write_bytes(data)
         try:
             opened, records = journal.Journal.open(str(path))
-        except (DamagedData, RefusedError):
+        except DamagedData, RefusedError:
             assert (expected, path.read_bytes()) == (None, data)
             return
         with opened:

@@ -54,7 +54,7 @@ def entries_of(data: bytes, bundle_bytes: int) -> list[tuple[str, str, str, byte
             inside = [one for one in whole_entries(part, len(part)) if one[0]]
             found += [(*one[:3], part[one[3] : one[3] + one[4]]) for one in inside]
             assert len(inside) == sum(map(len, archive.bundled))
-    except (DamagedInput, UnreadableFile):
+    except DamagedInput, UnreadableFile:
         return None
     return found
 

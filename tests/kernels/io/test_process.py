@@ -39,9 +39,9 @@ print(sys.argv[1])
     ran = run(python(code, "argument"), cwd=ROOT)
     assert ran.out.splitlines() == [
         "engine: a long title that is cut short by nothing",
-        "engine: a long ",
+        "engine:a_long_",
         "engine: short",
-        "engine: short",
+        "engine:short",
         "argument",
     ]
 
@@ -62,6 +62,11 @@ def test_the_short_name_is_never_half_a_character() -> None:
     code = "set_title('é' * 20 + chr(0)); print(ascii(open('/proc/self/comm').read()))"
     ran = run(python(code), cwd=ROOT)
     assert ran.out.strip() == ascii("é" * 7 + "\n")
+
+
+def test_a_title_causes_no_warning_about_threads() -> None:
+    ran = run(python("set_title('engine: a b'); os.fork() or os._exit(0)"), cwd=ROOT)
+    assert (ran.code, ran.err) == (0, "")
 
 
 def test_a_child_dies_with_its_parent() -> None:

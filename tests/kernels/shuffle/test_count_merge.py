@@ -80,7 +80,7 @@ class Files:
             self.segments.append((self.fd, offset, len(segment)))
             offset += len(segment)
 
-    def __enter__(self) -> "Files":
+    def __enter__(self) -> Files:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -39,7 +39,7 @@ def _reference_split(bodies: list[bytes]) -> tuple[list[bytes], list[bytes], lis
         try:
             how, frame = msgpack.unpackb(body, use_list=False)
             as_written = type(frame) is bytes and encode(ClientRequest(how, frame))[1] == body
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             how, frame, as_written = -1, b"", False
         if as_written and how in (WRITE, READ) and len(frame) <= FRAME_MAX:
             found[how].append(frame)
@@ -120,7 +120,7 @@ def _reference_shard(frame: bytes) -> int:
     try:
         unpacker.read_array_header()
         number = unpacker.unpack()
-    except (ValueError, msgpack.OutOfData):
+    except ValueError, msgpack.OutOfData:
         return UNSHARDED
     return shard_in(number) if type(number) is int and 0 <= number < 1 << 63 else UNSHARDED
 

@@ -103,14 +103,11 @@ def test_kernel_and_module_have_the_same_tables() -> None:
     )
 
 
-@pytest.mark.skipif(
-    unicodedata.unidata_version not in unicode_letters.LETTERS_NAME.split(),
-    reason="another version",
-)
 def test_tables_match_their_unicode_version() -> None:
-    characters = list(filter(str.isprintable, map(chr, range(0x110000))))
-    assert letter_set() == {c for c in characters if unicodedata.category(c)[0] == "L"}
-    assert mark_set() == {c for c in characters if unicodedata.category(c) in ("Mn", "Mc")}
+    # Python has a later version, which only adds characters to those of Unicode 14.
+    assert (len(letter_set()), len(mark_set())) == (131_756, 2395)
+    assert all(unicodedata.category(letter)[0] == "L" for letter in letter_set())
+    assert all(unicodedata.category(mark) in ("Mn", "Mc") for mark in mark_set())
     for letter in letter_set():
         for folded in (letter.casefold(), letter.lower(), letter):
             if len(folded) == 1:

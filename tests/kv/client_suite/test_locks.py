@@ -162,16 +162,22 @@ async def main(cluster, name):
                 pass
             if not (child := os.fork()):
                 sys.exit()
-            os.waitpid(child, 0)
+            assert os.waitpid(child, 0)[1] == 0
             print(await store.count(f"{name}/", f"{name}0"))
         await waiting
 
-asyncio.run(main(*sys.argv[1:]))
+async def run():
+    try:
+        await main(*sys.argv[1:])
+    except SystemExit:
+        os._exit(0)  # in a child, asyncio.run would never return
+
+asyncio.run(run())
 """
 
 
 def test_child_that_exits_leaves_holder_and_waiter_alone(deployment: Deployment, tag: str) -> None:
-    """The child leaves the parent's blocks, and `asyncio.run` cancels its copies of the tasks."""
+    """The child leaves the parent's blocks. asyncio runs none of the parent's tasks there."""
     assert run_program(EXITING_CHILD, deployment.cluster, tag) == "2\n"
 
 

@@ -70,5 +70,5 @@ def test_removed_sockets_are_recreated(one: Cluster) -> None:
 def put(store: Store) -> bool:
     try:
         return store.put("k", "4") > 0
-    except (ConnectionFailed, RefusedError):
+    except ConnectionFailed, RefusedError:
         return False

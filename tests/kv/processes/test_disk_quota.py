@@ -66,7 +66,7 @@ def fill_disk(folder: Path) -> None:
                     store.put(f"blob/{next(numbers)}", VALUE)
             except NoSpaceError:
                 return shutil.disk_usage(folder).free < 2 * MIB
-            except (ConnectionFailed, OutcomeUnknown):
+            except ConnectionFailed, OutcomeUnknown:
                 pass
             return False
 

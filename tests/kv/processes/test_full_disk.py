@@ -70,7 +70,7 @@ def until_refused(disk: Path, write: Callable[[], object]) -> None:
                 write()
         except NoSpaceError:
             return True
-        except (ConnectionFailed, OutcomeUnknown):
+        except ConnectionFailed, OutcomeUnknown:
             pass  # only the leader had space for it
         return False
 

@@ -161,7 +161,7 @@ def test_mutated_frames_are_rejected_or_applied_whole(seed: int) -> None:
             try:
                 message = msgpack.unpackb(damaged, use_list=False, max_ext_len=0)
                 expected = well_formed_write(message)
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 expected = False
             before = durable_state(machine)
             answer = machine.apply(c.pack_entry(1, machine.time, [(1, damaged)]))[0]

@@ -81,7 +81,7 @@ class Load:
                 else:
                     found = clerk.get(key)
                     assert not self.own or found == expected, f"{found!r} is not {expected!r}"
-            except (OutcomeUnknown, ConnectionFailed):
+            except OutcomeUnknown, ConnectionFailed:
                 if not self.may_fail:
                     raise
             over.wait(clerk.lab.pause)

@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from time import monotonic
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import pytest
 from labs.rpc.rpc_server import Junk, JunkReply, Pointer
@@ -22,7 +22,6 @@ from engine.errors import UsageError
 
 pytestmark = [pytest.mark.labrpc, pytest.mark.processes]
 
-T = TypeVar("T")
 End = Any
 """Any object that the implementation uses for an end."""
 BRIEF = 1.0
@@ -112,13 +111,13 @@ def call(lab: Network, end: End, handler: str, argument: Any) -> Any:
     return lab.call(end, handler, argument, WATCHDOG)
 
 
-def at_once(work: Callable[[int], T], numbers: Iterable[int], threads: int = 20) -> list[T]:
+def at_once[T](work: Callable[[int], T], numbers: Iterable[int], threads: int = 20) -> list[T]:
     """Run `work` for each number in so many threads, and return the results."""
     with ThreadPoolExecutor(threads) as pool:
         return list(pool.map(work, numbers))
 
 
-def behind(work: Callable[[], T]) -> Future[T]:
+def behind[T](work: Callable[[], T]) -> Future[T]:
     """Run `work` in a thread, which must end before the test does."""
     future: Future[T] = Future()
 

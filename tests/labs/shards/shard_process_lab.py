@@ -40,7 +40,7 @@ class ProcessShardLab(ShardLab, KvLab):
         controllers = self.endpoints_of(CONTROLLER).peers
         try:
             enable_sharding(resolve_cluster(",".join(admins)), group, self.shards, controllers)
-        except (ConnectionFailed, OutcomeUnknown):  # it has lost its leader
+        except ConnectionFailed, OutcomeUnknown:  # it has lost its leader
             return False
         return True
 

@@ -164,7 +164,7 @@ def _(old: Any, group: int, number: int) -> None:
     def is_alive(pid: int) -> bool:
         try:
             return os.getpgid(pid) == group and psutil.Process(pid).status() != "zombie"
-        except (OSError, psutil.Error):
+        except OSError, psutil.Error:
             return False
 
     old(group, 0)
@@ -236,3 +236,4 @@ sys.platform = "darwin"
 sys.addaudithook(audit)
 record_process()
 os.register_at_fork(after_in_child=record_process)
+os.process_cpu_count = os.cpu_count  # as `os` defines it without sched_getaffinity

@@ -6,7 +6,6 @@ import importlib
 import re
 import subprocess
 import sys
-import unicodedata
 from collections import Counter, defaultdict
 from typing import Any
 
@@ -129,14 +128,6 @@ def test_words_match_simple_patterns(text: str) -> None:
     assert words(text, "letters") == re.findall(f"[{letters()}]+", text)
     pattern = f"[{letters()}](?:[\u200c\u200d]*[{letters()}{marks()}])*"
     assert words(text) == re.findall(pattern, text)
-
-
-@pytest.mark.skipif(
-    unicodedata.unidata_version != "14.0.0", reason="this Python's tables are not Unicode 14.0.0"
-)
-def test_letter_table_matches_unicodedata() -> None:
-    for code in [*range(0xD800), *range(0xE000, 0x30000, 7)]:
-        assert bool(words(chr(code))) == unicodedata.category(chr(code)).startswith("L"), hex(code)
 
 
 def test_grep_keeps_lines_in_input_order() -> None:

@@ -8,6 +8,7 @@ import shutil
 import sys
 import zipfile
 import zlib
+from compression import zstd
 from importlib import import_module
 from pathlib import Path
 
@@ -18,7 +19,6 @@ from mapreduce.input_jobs import records
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.client import Request, run
-from engine.mapreduce.outputs.output_formats import ZSTD_MODULE
 
 ROSES = [f"a rose is a rose {number}" for number in range(3)]
 TEXT = "".join(f"{line}\n" for line in ROSES).encode()
@@ -106,7 +106,7 @@ def test_changed_bytes_of_hadoops_blocks_never_crash_the_reader(pa, codec):
     for at in range(0, len(data), 2):
         try:
             records(write(f"a.{codec}", data[:at] + b"\xff" + data[at + 1 :]))
-        except (JobFailed, UsageError):
+        except JobFailed, UsageError:
             refused += 1
     assert refused >= 8
 
@@ -136,7 +136,6 @@ def test_zstd_with_a_long_window_is_read():
 
 
 def test_zstd_with_a_dictionary_is_not_called_damaged():
-    zstd = import_module(ZSTD_MODULE)
     known = zstd.train_dict([b"%d roses and %d" % (n, n * n) for n in range(500)], 1000)
     with pytest.raises(UsageError, match="with a zstd dictionary"):
         records(write("a.zst", zstd.compress(TEXT, zstd_dict=known)))

@@ -21,7 +21,7 @@ from support import IN_CI, run
 from engine.kernels.bzip2_bits import BLOCK_MAGIC, END_MAGIC, find_magic
 from engine.mapreduce import client
 from engine.mapreduce.inputs.blocks import Reading
-from engine.mapreduce.inputs.decoding import bzip2_blocks, compression, decoder_threads
+from engine.mapreduce.inputs.decoding import bzip2_blocks, decoder_threads, decompression
 from engine.mapreduce.inputs.decoding.decoder_threads import DecoderThreads
 from engine.mapreduce.inputs.decoding.source import DamagedInput, Source
 from engine.mapreduce.inputs.documents import DocumentReader
@@ -61,7 +61,7 @@ def pieces_of(
     if isinstance(data, bytes):
         data = iter([data[at : at + 4099] for at in range(0, len(data), 4099)])
     try:
-        yield from compression.decompress("a", Source(b"", data), name, lambda: None, threads)
+        yield from decompression.decompress("a", Source(b"", data), name, lambda: None, threads)
     finally:
         threads.close()
 
@@ -293,7 +293,7 @@ def test_tables_leave_room_for_the_threads(workers: int, megabytes: int) -> None
 
 ABANDONING_PROGRAM = """
 import os, sys
-from engine.mapreduce.inputs.decoding.compression import decompress
+from engine.mapreduce.inputs.decoding.decompression import decompress
 from engine.mapreduce.inputs.decoding.decoder_threads import DecoderThreads
 from engine.mapreduce.inputs.decoding.source import Source
 

@@ -19,10 +19,9 @@ from engine.errors import JobFailed, UsageError
 from engine.mapreduce import Job
 from engine.mapreduce.client import Request, run
 from engine.mapreduce.inputs import task_input
-from engine.mapreduce.inputs.decoding import compression, text_encodings
+from engine.mapreduce.inputs.decoding import decompression, text_encodings
 from engine.mapreduce.inputs.input_files import InputFile
 from engine.mapreduce.inputs.task_input import read_whole
-from engine.mapreduce.outputs.output_formats import ZSTD_MODULE
 
 TEXT = "Zoë's café — “naïve”\nЖук, 語 and 𝄞\n\na rose is a rose\n"
 CLEAN = TEXT.encode()
@@ -134,7 +133,7 @@ def test_carriage_returns_end_lines_only_without_newlines(tmp_path: Path) -> Non
 
 
 def test_long_text_is_decoded_in_pieces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (compression, task_input):
+    for module in (decompression, task_input):
         monkeypatch.setattr(module, "PIECE_BYTES", 7)
     for data in (SAVED["UTF-16-LE"], SAVED["gzip of UTF-16"], SAVED["zstd"]):
         assert content(save(tmp_path, data), Lines()) == CLEAN
@@ -226,9 +225,9 @@ def test_damaged_file_is_named(tmp_path: Path, way: str, damage: Callable[[bytes
 
 
 def test_missing_decompressor_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, ZSTD_MODULE, None)  # importing it fails
-    compression._find_decoder.cache_clear()
-    with pytest.raises(UsageError, match=r"a\.txt .*zstd.* pip install .*backports\.zstd"):
+    monkeypatch.setitem(sys.modules, "compression.zstd", None)  # importing it fails
+    decompression._find_decoder.cache_clear()
+    with pytest.raises(UsageError, match=r"a\.txt .*zstd.* use a Python that has it"):
         content(save(tmp_path, SAVED["zstd"]), Lines())
 
 

@@ -67,7 +67,7 @@ def test_damaged_page_is_harmless_or_read_as_pyarrow_reads_it(name, has_checksum
     def outcome(function):
         try:
             return function()[name]
-        except (OSError, ValueError, NotImplementedError):
+        except OSError, ValueError, NotImplementedError:
             return None
 
     rng, path = random.Random(0), Path("a.parquet")

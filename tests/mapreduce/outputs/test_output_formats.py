@@ -91,7 +91,6 @@ def test_native_python_and_pipeline_write_the_same_files(form):
 @pytest.mark.parametrize("form", ["text", "csv"])
 def test_compressed_files_hold_the_plain_ones(form, compression):
     suffix, module = COMPRESSIONS[compression]
-    import_or_skip(module, "zstd")
     run("wordcount", form, "plain", reducers=12)
     run("wordcount", form, reducers=12, compress=compression)
     assert all(contents("out").values()), "an empty file is not a valid compressed one"
@@ -294,6 +293,7 @@ def test_all_csv_files_have_one_header():
 
 # --- Parquet -------------------------------------------------------------------------------------
 
+type Counts = list[int]
 TYPED = {
     "flag": (bool, True),
     "count": (int | None, -(1 << 63)),
@@ -306,7 +306,7 @@ TYPED = {
     "instant": (datetime, datetime(2024, 1, 2, tzinfo=UTC)),
     "clock": (time, time(1, 2)),
     "lasted": (timedelta, timedelta(days=1, microseconds=1)),
-    "nested": (list[list[int]], [[1], [], None]),
+    "nested": (list[Counts], [[1], [], None]),
 }
 
 

@@ -65,7 +65,7 @@ OPEN_MODULES = [
     for name in ("java.nio", "sun.nio.ch", "java.lang", "java.lang.invoke", "java.util")
 ]
 PORTS = ("--host", "127.0.0.1", "--port", "0", "--webui-port", "0")
-OLD_SPARK = Path(sys.prefix, "spark-3.5")
+OLD_SPARK = Path(sys.prefix, "spark-4.0")
 """Folder with the oldest pyspark that is supported, which `make test-spark` installs."""
 
 
@@ -111,7 +111,7 @@ class SparkCluster:
         """Variables with which a program has this cluster's version of pyspark."""
         if is_old:
             if not OLD_SPARK.exists():
-                (pytest.fail if IN_CI else pytest.skip)("`make test-spark` installs Spark 3.5")
+                (pytest.fail if IN_CI else pytest.skip)("`make test-spark` installs Spark 4.0")
             self.home, self.environment = OLD_SPARK / "pyspark", {"PYTHONPATH": str(OLD_SPARK)}
         # The home lacks pyspark.zip, which each Python worker would compile and each task reread.
         self._folder, self._jars = folder, folder / "jars"

@@ -1,4 +1,4 @@
-"""Spark as it is deployed: a notebook's session, spark-submit, Spark Connect, Spark 3.5 and S3."""
+"""Spark as it is deployed: a notebook's session, spark-submit, Spark Connect, Spark 4.0 and S3."""
 
 import json
 import os
@@ -420,10 +420,10 @@ def compare_word_forms(address, **forms):
 
 
 class TestClassic:
-    @pytest.fixture(scope="class", params=ci_or_full(["3.5"], ["3.5", "4"]))
+    @pytest.fixture(scope="class", params=ci_or_full(["4.0"], ["4.0", "newest"]))
     @classmethod
     def cluster(cls, request, s3, tmp_path_factory):
-        with started(tmp_path_factory, is_old=request.param == "3.5") as running:
+        with started(tmp_path_factory, is_old=request.param == "4.0") as running:
             yield running
 
     def test_notebook_keeps_its_session(self, cluster, bucket):

@@ -14,6 +14,7 @@ import subprocess
 import sys
 import tarfile
 import zipfile
+from compression import zstd
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import cache, partial
@@ -34,7 +35,6 @@ from support import ci_or_full, engine, eventually, import_or_skip, in_soak, is_
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce import client
-from engine.mapreduce.outputs.output_formats import ZSTD_MODULE
 from engine.mapreduce.request import Request
 from engine.mapreduce.spark import cluster_job
 from engine.mapreduce.spark.session import close_idle_session, shared_session
@@ -161,7 +161,7 @@ def corpus(project):
     for number in range(520):
         Path(f"corpus/small/{number}.txt").write_text(f"small {words[number % 300]}\n")
     Path("corpus/large.gz").write_bytes(gzip.compress(text, 1))
-    Path("corpus/other.zst").write_bytes(import_or_skip(ZSTD_MODULE, "zstd").compress(text[:9000]))
+    Path("corpus/other.zst").write_bytes(zstd.compress(text[:9000]))
     Path("corpus/wide.gz").write_bytes(gzip.compress("Grüße aus Köln\n".encode("utf-16")))
     Path("corpus/latin.txt").write_bytes("Grüße\n".encode("latin-1"))
     with tarfile.open("books.tar", "w") as archive:
@@ -257,7 +257,7 @@ def test_values_keep_the_order_of_the_input_and_bypass_the_driver(cluster, proje
 
 
 def test_executors_import_everything_from_the_archive(cluster, project):
-    for module in ("engine", "msgpack", "isal", "backports"):
+    for module in ("engine", "msgpack", "isal"):
         ran = run([str(cluster.python), "-c", f"import {module}"])
         assert f"No module named '{module}'" in ran.err
     on_spark(cluster, job("Origin"), "few")  # two partitions are empty
@@ -549,7 +549,7 @@ def test_unsuitable_python_of_executors_is_one_sentence(cluster, project, proble
     if "pyarrow" in problem:
         python = make_python(project / "python", set(PACKAGES) - {"pyarrow"})
     elif "Python 3" in problem:
-        others = [f"python3.{minor}" for minor in range(11, 15) if minor != sys.version_info.minor]
+        others = [f"python3.{minor}" for minor in range(11, 16) if minor != sys.version_info.minor]
         usable = [one for one in map(shutil.which, others) if one and not run([one, "-V"]).code]
         python = usable[0] if usable else pytest.skip("there is no other version of Python")
     with start_command(cluster, "wordcount", "few", **{"spark.pyspark.python": python}) as command:

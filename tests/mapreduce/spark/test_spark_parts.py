@@ -126,11 +126,11 @@ def test_missing_java_is_named(no_master, monkeypatch, tmp_path):
         client.run(no_master)
 
 
-@pytest.mark.parametrize("version", ["3.4.4", "2.4.8-amzn-1"])
+@pytest.mark.parametrize("version", ["3.5.10", "2.4.8-amzn-1"])
 def test_old_session_is_refused_before_it_is_used(no_master, version):
     import_or_skip("pyarrow", "spark")
     session = SimpleNamespace(version=version)
-    with pytest.raises(UsageError, match=f"version {version}, but jobs need Spark 3.5 or later"):
+    with pytest.raises(UsageError, match=f"version {version}, but jobs need Spark 4 or later"):
         client.run(no_master._replace(on="spark", spark_session=session))
 
 
@@ -138,10 +138,10 @@ def test_old_package_is_refused_before_java_starts(no_master, monkeypatch):
     monkeypatch.setattr("engine.mapreduce.spark.session._is_on_this_computer", lambda _: True)
     monkeypatch.setattr("engine.mapreduce.spark.session._check_installation", lambda: None)
     Path("old/pyspark").mkdir(parents=True)
-    Path("old/pyspark/version.py").write_text("__version__ = '3.4.4'")
+    Path("old/pyspark/version.py").write_text("__version__ = '3.5.10'")
     Path("old/pyspark/__init__.py").touch()
     monkeypatch.setenv("PYTHONPATH", os.path.abspath("old"))
-    with pytest.raises(UsageError, match=r"pyspark has version 3\.4\.4, but jobs need Spark 3\.5"):
+    with pytest.raises(UsageError, match=r"pyspark has version 3\.5\.10, but jobs need Spark 4"):
         client.run(no_master)
 
 

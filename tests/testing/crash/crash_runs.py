@@ -25,6 +25,19 @@ SAFE_RENAME = "echo new > data/t; sync data/t; mv data/t data/f; sync data"
 OLD_OR_NEW = "grep -Eqx 'old|new' data/f"
 
 
+# Not every build of Python has these calls.
+LIBC_CALLS = """
+import ctypes
+libc, RWF_DSYNC = ctypes.CDLL(None), 2
+def pwritev2(fd, parts, offset, flags):
+    vectors = (ctypes.c_char_p * (2 * len(parts)))(*[x for one in parts for x in (one, len(one))])
+    assert libc.pwritev2(fd, vectors, len(parts), ctypes.c_long(offset), flags) > 0
+def copy_file_range(source, fd, count, *offsets):
+    places = [ctypes.byref(ctypes.c_long(one)) for one in offsets] or [None, None]
+    return libc.copy_file_range(source, places[0], fd, places[1], ctypes.c_long(count), 0)
+"""
+
+
 def python(code, name="program.py"):
     Path(name).write_text(code)
     return [sys.executable, name]

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from support import engine, engine_command, run
 from testing.crash.crash_runs import (
+    LIBC_CALLS,
     OLD_OR_NEW,
     SAFE_RENAME,
     WITHOUT_NAMESPACES,
@@ -144,14 +145,12 @@ def test_disk_stays_full_but_eio_happens_once():
         "os.writev(fd, [data[done:]])",
         "os.pwritev(fd, [data[done : done + 1], data[done + 1 :], b''], done)",
         "os.sendfile(fd, source, done, 1 << 30)",
-        "os.copy_file_range(source, fd, 1 << 30)",
+        "copy_file_range(source, fd, 1 << 30)",
     ],
 )
 def test_short_write_is_short_and_needs_a_loop(write):
-    if not hasattr(os, write[3 : write.index("(")]):
-        pytest.skip("this Python lacks the call")
     Path("input").write_text("new\n")
-    start = f"{OPEN}data, done, source = b'new\\n', 0, os.open('input', os.O_RDONLY)\n"
+    start = f"{LIBC_CALLS}{OPEN}data, done, source = b'new\\n', 0, os.open('input', os.O_RDONLY)\n"
     report = failures(quick(f"{start}{write}\n{COMMIT}"), OLD_OR_NEW, "short-write")
     assert causes(report) == ["short-write-ignored"]
     assert Path(report["findings"][0]["kept"], "f").read_text() == "ne"

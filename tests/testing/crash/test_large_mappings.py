@@ -5,12 +5,12 @@ import sys
 
 import pytest
 from support import run
-from testing.crash.crash_runs import causes, crash, python, python_check
+from testing.crash.crash_runs import LIBC_CALLS, causes, crash, python, python_check
 
 pytestmark = pytest.mark.processes
 
 SIZE = 4 << 20
-MAPPED = f"""
+MAPPED = f"""{LIBC_CALLS}
 import ctypes, mmap, os
 SIZE = {SIZE}
 fd, log = (os.open(f"data/{{name}}", os.O_RDWR | os.O_CREAT) for name in ("big", "log"))
@@ -79,7 +79,7 @@ def test_large_mapping_is_not_read_at_every_call(mode, mapping, work):
     [
         ("os.fsync(log)", ""),
         ("m.flush(8192, 1)", "b"),
-        ("os.pwritev(fd, [b'x'], 9, os.RWF_DSYNC)", "a"),
+        ("pwritev2(fd, [b'x'], 9, RWF_DSYNC)", "a"),
         ("m.flush()", "ab"),
         ("os.fsync(fd)", "ab"),
         ("m.close(); os.fsync(fd); m = mmap.mmap(fd, 0)", "ab"),

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from support import engine_command, run
-from testing.crash.crash_runs import OLD_OR_NEW, RENAME, causes, crash, python, reason
+from testing.crash.crash_runs import LIBC_CALLS, OLD_OR_NEW, RENAME, causes, crash, python, reason
 
 from engine.testing.crash import system_calls
 
@@ -17,12 +17,12 @@ pytestmark = pytest.mark.processes
 SAID_SAVED = 'if grep -q saved; then test "$(cat data/f)" = new; else cat data/f || true; fi'
 SAVES = {
     "O_SYNC": "os.write(os.open('data/f', os.O_WRONLY | os.O_SYNC * SYNCS), b'new')",
-    "RWF_DSYNC": "os.pwritev(fd, [b'n', b'ew'], 0, os.RWF_DSYNC * SYNCS)",
+    "RWF_DSYNC": "pwritev2(fd, [b'n', b'ew'], 0, RWF_DSYNC * SYNCS)",
     "append": """
 os.truncate('data/f', 0)
 os.pwrite(os.open('data/f', os.O_RDWR | os.O_APPEND), b'new', 9); sync(fd)""",
     "sendfile": "os.sendfile(fd, source, 0, 3); sync(fd)",
-    "copy_file_range": "os.lseek(fd, 2, 0); os.copy_file_range(source, fd, 3, 0, 0); sync(fd)",
+    "copy_file_range": "os.lseek(fd, 2, 0); copy_file_range(source, fd, 3, 0, 0); sync(fd)",
     "splice": """
 r, w = os.pipe()
 (thread := threading.Thread(target=os.splice, args=(r, fd, 3))).start()
@@ -48,14 +48,14 @@ os.rename('data/f', 'f'); os.write(fd, b'new'); sync(fd); os.rename('f', 'data/f
 sync(source); os.rename('outside/source', 'data/t')
 assert ctypes.CDLL(None).renameat2(folder, b't', folder, b'f', 2) == 0""",
 }
-AROUND = """
+AROUND = f"""{LIBC_CALLS}
 import ctypes, mmap, os, sys, threading
 SYNCS = sys.argv[1] == "True"
 sync = os.fsync if SYNCS else id
 fd, folder = os.open("data/f", os.O_RDWR), os.open("data", 0)
 os.mkdir("outside")
 os.write(source := os.open("outside/source", os.O_RDWR | os.O_CREAT), b"new")
-{}
+{{}}
 os.fsync(folder)
 print("saved")
 """
@@ -70,7 +70,7 @@ def test_save_is_lost_only_without_its_sync(way, syncs):
 
 @pytest.mark.parametrize("offset", [0, 8192])
 @pytest.mark.parametrize(
-    "sync", ["mmap.mmap(fd, 0).flush({}, 1)", "os.pwritev(fd, [b'x'], {} + 9, os.RWF_DSYNC)"]
+    "sync", ["mmap.mmap(fd, 0).flush({}, 1)", "pwritev2(fd, [b'x'], {} + 9, RWF_DSYNC)"]
 )
 def test_sync_of_a_range_keeps_only_its_pages(sync, offset):
     os.truncate("data/f", 9000)

@@ -32,7 +32,7 @@ class _Callback:
         self._function()
 
 
-class AsyncWatchStream(AsyncGenerator[Event, None]):
+class AsyncWatchStream(AsyncGenerator[Event]):
     """Asynchronous iterator over the events of a watch, see `AsyncStore.watch`. If several tasks
     wait, each event goes to one of them. Cancelling a task loses no event.
 

@@ -1,2 +1,2 @@
-"""Decoding of input files into text: `unpacking` opens `archives` and undoes `compression`, and
+"""Decoding of input files into text: `unpacking` opens `archives` and calls `decompression`, and
 `text_encodings` converts to UTF-8."""

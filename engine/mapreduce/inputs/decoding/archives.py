@@ -16,7 +16,7 @@ from stat import S_ISLNK
 from typing import IO, TYPE_CHECKING
 
 from engine.kernels import tar_headers
-from engine.mapreduce.inputs.decoding.compression import DamagedInput, decompress, inflate64
+from engine.mapreduce.inputs.decoding.decompression import DamagedInput, decompress, inflate64
 from engine.mapreduce.inputs.decoding.member_names import (
     FILE,
     SYMBOLIC_LINK,

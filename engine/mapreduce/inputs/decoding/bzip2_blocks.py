@@ -234,7 +234,7 @@ def _hold(pieces: Iterator[bytes]) -> list[bytes]:
 def _find_library() -> Any:
     """Return the module `indexed_bzip2`, which decodes several times as fast as `bz2`, or None if
     it cannot be used."""
-    if not getattr(sys, "_is_gil_enabled", lambda: True)():
+    if not sys._is_gil_enabled():
         return None  # its import would enable the GIL, with a warning
     try:
         return import_module("indexed_bzip2")

@@ -15,7 +15,7 @@ from engine.static_typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from concurrent.futures import ThreadPoolExecutor
     from queue import SimpleQueue
-    from typing import Protocol, TypeVar
+    from typing import Protocol
 
     class Item(Protocol):
         """A part of a compressed file that can be decoded by itself."""
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
         def stored_bytes(self) -> int:
             """Return how many bytes of the compressed file this item holds."""
 
-    AnyItem = TypeVar("AnyItem", bound=Item)
     _Results = SimpleQueue[bytes | Exception | None]
     """Queue from a decoding thread to the caller. It carries the decompressed pieces of one block,
     and then an exception, or None for success."""
@@ -70,7 +69,7 @@ class DecoderThreads:
         threads are used."""
         return self.count * self._thread_bytes // 2 if self.count > 1 else 0
 
-    def decode(
+    def decode[AnyItem: Item](
         self, items: Iterator[AnyItem], decode_item: Callable[[AnyItem], Iterator[bytes]]
     ) -> Iterator[tuple[AnyItem, Iterator[bytes]]]:
         """Yield each item in order, with an iterator over its output from `decode_item`. Threads

@@ -33,7 +33,7 @@ def check_encoding(name: str) -> str:
     try:
         found = codecs.lookup(name)
         b"a".decode(name, "ignore")  # LookupError for codecs of other kinds, such as "hex"
-    except (LookupError, UnicodeError, ValueError):
+    except LookupError, UnicodeError, ValueError:
         raise UsageError(f"--encoding {name}: unknown encoding; {_suggestion(name)}") from None
     if found.name in ("idna", "punycode"):
         raise UsageError(f"--encoding {name}: not an encoding of files; {_suggestion(name)}")

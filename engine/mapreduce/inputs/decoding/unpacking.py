@@ -14,7 +14,7 @@ from io import BytesIO
 
 from engine.errors import NotFoundError, UsageError
 from engine.mapreduce.inputs import file_types
-from engine.mapreduce.inputs.decoding.compression import DamagedInput, decompress
+from engine.mapreduce.inputs.decoding.decompression import DamagedInput, decompress
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.file_types import (
     TAR_HEADER_BYTES,
@@ -323,7 +323,7 @@ class Unpacker:
                     yield from self._unpack_member(tar, name, data, depth)
                     if plan is None and self._has_selected:
                         archive.bundle_bytes = self._bundle_bytes
-        except (DamagedInput, UnreadableFile):
+        except DamagedInput, UnreadableFile:
             if self._skip:  # then the files so far count
                 self._check_repeats(names)
             raise

@@ -71,7 +71,7 @@ def _codec(label: str) -> str:
     try:
         name = codecs.lookup(_LABELS.get(label.lower(), label)).name
         b"a".decode(name, "ignore")  # LookupError for codecs of other kinds, such as "hex"
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         return ""
     return "" if name.startswith(_NOT_CHARSETS) else _SUPERSETS.get(name, name)
 

@@ -54,7 +54,7 @@ class Embedded:
             yield
         except Refusal as error:
             self.leave_out(name, str(error))
-        except (MemoryError, ImportError):
+        except MemoryError, ImportError:
             raise
         except Exception as error:  # libraries have many errors for bad data
             self.leave_out(name, f"damaged ({str(error) or type(error).__name__:.100})")

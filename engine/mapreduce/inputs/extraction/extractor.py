@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from engine.mapreduce.document_names import DOUBTFUL, NO_TEXT
 from engine.mapreduce.inputs import file_types
@@ -31,7 +30,6 @@ SECTION_BYTES = 1 << 20
 decompresses it. Rendering a table can take 300 times its size in memory."""
 _RETRIES = 2
 
-_Result = TypeVar("_Result")
 Note = Callable[[InputNote], object]
 
 
@@ -172,7 +170,7 @@ def _stream(document: Document, pieces: Iterable[bytes], note: Note) -> Iterator
         _note_empty(document, note)
 
 
-def _retry(extract: Callable[[], _Result]) -> _Result:
+def _retry[Result](extract: Callable[[], Result]) -> Result:
     """Call `extract` and return its result. The call is repeated, at most twice, if the helper
     process that runs the parsers is killed meanwhile."""
     for _ in range(_RETRIES):

@@ -114,7 +114,7 @@ class CsvReader(FieldReader):
         with long_fields():
             try:
                 records: list[Any] = _parse_at_once(block)
-            except (csv.Error, _WrongWidth):
+            except csv.Error, _WrongWidth:
                 records = []
                 for index, (_, record, reason) in enumerate(_parse_one_by_one(block)):
                     records.append(record)

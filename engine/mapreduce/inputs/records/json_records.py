@@ -193,7 +193,7 @@ def _parse_regular(decoder: Any, lines: list[str]) -> list[Any] | None:
     None if any line is blank, invalid or has more than its value."""
     try:
         found = list(map(decoder.scan_once, lines, repeat(0)))  # which ends at a line without one
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     is_regular = len(found) == len(lines) and sum(map(itemgetter(1), found)) == sum(map(len, lines))
     return list(map(itemgetter(0), found)) if is_regular else None

@@ -100,7 +100,7 @@ def _as_text(column: Any, as_label: bool) -> Any:
         return column.cast("large_binary") if str(column.type).endswith("view") else column
     try:
         return column.cast("large_string") if as_label else None
-    except (NotImplementedError, ValueError):
+    except NotImplementedError, ValueError:
         return None
 
 

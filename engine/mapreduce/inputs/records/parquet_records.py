@@ -208,7 +208,7 @@ def _group_sizes(file: BinaryIO, size: int) -> list[int]:
     footer = PageReader(memoryview(os.pread(file.fileno(), length, size - 8 - length)))
     try:
         return [int(group[_TOTAL_BYTE_SIZE]) for group in footer.fields()[_ROW_GROUPS]]
-    except (ValueError, LookupError, TypeError):  # pyarrow will describe the damage
+    except ValueError, LookupError, TypeError:  # pyarrow will describe the damage
         return []
 
 
@@ -375,7 +375,7 @@ def readable_rows(batch: Any, on_unreadable: OnUnreadable) -> list[Any]:
     is reported to `on_unreadable`, and replaced by ""."""
     try:
         return rows_of(batch)
-    except (ValueError, OverflowError):  # such as a date after the year 9999
+    except ValueError, OverflowError:  # such as a date after the year 9999
         records: list[Any] = []
     for number in range(batch.num_rows):
         try:

@@ -16,7 +16,7 @@ from typing import Any
 from urllib.parse import quote, urljoin, urlsplit
 
 from engine.errors import EngineError
-from engine.mapreduce.inputs.decoding.compression import DamagedInput, decompress
+from engine.mapreduce.inputs.decoding.decompression import DamagedInput, decompress
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.input_files import public_name
 from engine.mapreduce.inputs.remote.remote_requests import (

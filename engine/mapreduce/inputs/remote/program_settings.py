@@ -27,7 +27,7 @@ def fsspec_settings() -> dict[str, str]:
 
         try:
             found[protocol] = json.dumps(options)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             continue
     return found
 

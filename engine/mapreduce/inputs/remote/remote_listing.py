@@ -361,7 +361,7 @@ def _list_stored(url: str, *, is_whole: bool) -> list[tuple[str, Info]]:
     folder = path.rstrip("/") + "/"
     try:
         found = system.find(folder, detail=True).values() if is_whole else system.ls(folder, True)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
     below = [info for info in found if info["name"].startswith(folder) and info["name"] != folder]
     entries = [(info["name"].removeprefix(folder), info) for info in below]

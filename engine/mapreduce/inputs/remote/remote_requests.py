@@ -14,7 +14,7 @@ from datetime import UTC
 from email.utils import parsedate_to_datetime
 from hashlib import blake2b
 from time import time
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import unquote
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, UsageError
@@ -44,7 +44,6 @@ _VERSION_FIELDS = "ETag", "etag", "generation", "Last-Modified", "LastModified",
 with its content. The first one that is present is used."""
 
 Info = dict[str, Any]
-_Result = TypeVar("_Result")
 _jitter = random.SystemRandom()  # forked workers must differ, and a job may have seeded `random`
 
 
@@ -127,7 +126,7 @@ def _http_options() -> dict[str, Any]:
 # --- retries -------------------------------------------------------------------------------------
 
 
-def retry(url: str, request: Callable[[], _Result], *, is_optional: bool = False) -> _Result:
+def retry[Result](url: str, request: Callable[[], Result], *, is_optional: bool = False) -> Result:
     """Call `request` and return its result. After a temporary error, wait and call it again.
 
     With `is_optional`, it is retried only if the server says that it is busy (status 429 or 503).

@@ -28,7 +28,7 @@ from collections import deque
 from collections.abc import Callable
 from heapq import heappop, heappush
 from time import monotonic_ns
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVarTuple
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -69,8 +69,6 @@ WINDOW_POLL_SECONDS = 0.05
 ended."""
 
 LogRow = tuple[Nanos, str, str, str, tuple[Nanos, ...]]
-
-Args = TypeVarTuple("Args")
 
 
 class ProxyServer:
@@ -137,7 +135,9 @@ class ProxyServer:
             waits.append(WINDOW_POLL_SECONDS)
         return min(waits, default=None)
 
-    def _schedule(self, delay: Nanos, action: Callable[[*Args], None], *arguments: *Args) -> None:
+    def _schedule[*Args](
+        self, delay: Nanos, action: Callable[[*Args], None], *arguments: *Args
+    ) -> None:
         self._timer_count += 1
         heappush(self._timers, (monotonic_ns() + delay, self._timer_count, action, arguments))
 
@@ -154,7 +154,7 @@ class ProxyServer:
         while True:
             try:
                 source_socket, _ = self._listeners[link.number].accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             source_socket.setblocking(False)
             if link.refuses_connections:
@@ -436,7 +436,7 @@ class ProxyServer:
     def _send(self, *packet: object) -> None:
         try:
             send_packet(self._control, msgpack.packb(packet))
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             self._accept_handlers.clear()
 
 

@@ -31,7 +31,7 @@ def register() -> None:
             finally:
                 os.close(fd)
             faulthandler.register(STACK_SIGNAL, STACK_FD, all_threads=False)
-    except (ImportError, KeyError, OSError):
+    except ImportError, KeyError, OSError:
         pass  # its operations get the name of the program instead
 
 

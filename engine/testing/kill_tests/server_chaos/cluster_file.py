@@ -12,6 +12,7 @@ from types import ModuleType
 from typing import Any
 
 from engine.errors import UsageError
+from engine.signatures import signature
 from engine.testing.kill_tests.server_chaos.workload import CAS, READ, label_of, value_of
 
 SIGNATURES = {"get": ("key",), "put": ("key", "value"), "cas": ("key", "old", "new")}
@@ -112,8 +113,8 @@ class ClusterFile:
                 "calls run_until_complete of an event loop."
             )
         try:
-            inspect.signature(function).bind(*range(argument_count))
-        except (TypeError, ValueError):
+            signature(function).bind(*range(argument_count))
+        except TypeError, ValueError:
             raise UsageError(f"{self._path} needs {form}: add or correct it.") from None
 
 

@@ -21,7 +21,6 @@ from engine.mapreduce.inputs.file_types import (
     UnreadableFile,
     unsupported,
 )
-from engine.mapreduce.outputs.output_formats import ZSTD_MODULE
 
 __all__ = ["DamagedInput", "decompress", "inflate64"]
 
@@ -68,7 +67,7 @@ def _find_decoder(name: str) -> tuple[Callable[[], Decompressor], type[Exception
         lzma = import_module("lzma")
         return lzma.LZMADecompressor, lzma.LZMAError
     if name == "zstd":
-        zstd = import_module(ZSTD_MODULE)
+        zstd = import_module("compression.zstd")
         # The decoder accepts windows of 128 MiB by default, but `zstd --long=31` writes 2 GiB.
         window = zstd.DecompressionParameter.window_log_max
         return partial(zstd.ZstdDecompressor, options={window: window.bounds()[1]}), zstd.ZstdError
@@ -112,8 +111,6 @@ def decompress(
     except ImportError as error:
         if name in _ARROW_CODECS:
             needed, advice = "pyarrow", install_advice("parquet")
-        elif name == "zstd":
-            needed, advice = ZSTD_MODULE, install_advice("zstd")
         else:
             needed, advice = str(error.name), "use a Python that has it."
         raise UsageError(
