@@ -6,7 +6,7 @@ Each process reads a range of the file, and copies the lines that pass without e
 import json
 import os
 import sys
-from multiprocessing import Pool
+from multiprocessing import get_context
 
 RANGES = 16
 
@@ -26,7 +26,7 @@ def filter_range(path: str, start: int, end: int, output: str) -> None:
 def main(job: str, workers: str, output: str, path: str) -> None:
     size = os.path.getsize(path)
     ranges = [(size * n // RANGES, size * (n + 1) // RANGES) for n in range(RANGES)]
-    with Pool(int(workers)) as pool:
+    with get_context("fork").Pool(int(workers)) as pool:
         tasks = [(path, *span, f"{output}-{number}") for number, span in enumerate(ranges)]
         pool.starmap(filter_range, tasks, 1)
 

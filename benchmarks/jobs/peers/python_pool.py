@@ -5,7 +5,7 @@ import os
 import re
 import sys
 from collections import Counter
-from multiprocessing import Pool
+from multiprocessing import get_context
 
 WORD = re.compile(r"[^\W\d_]+")
 SPLIT_BYTES = 8 << 20
@@ -43,7 +43,7 @@ def splits(inputs: tuple[str, ...], workers: int) -> list[Split]:
 
 def main(workers: str, output: str, *inputs: str) -> None:
     counts: Counter[str] = Counter()
-    with Pool(int(workers)) as pool:
+    with get_context("fork").Pool(int(workers)) as pool:
         for part in pool.imap_unordered(count, splits(inputs, int(workers))):
             counts.update(part)
     with open(output, "w", encoding="utf-8") as out:
