@@ -49,13 +49,6 @@ class Tokenizer:
     @property
     def malformed(self) -> bool:
         """Whether the last text had bytes that are not UTF-8."""
-    def take_typography(self) -> dict[str, int]:
-        """Return estimated counts of typographic features in the texts since the last call, and
-        reset them.
-
-        The keys are "straight" and "curly" for apostrophes inside words, "articles" for those in
-        l', and "italics" for underscores that mark italics.
-        """
     def tokens(self, text: bytes, ends: Iterable[int] | None = None) -> bytes:
         """Split a text into words, and return them separated by control bytes (a *token text*).
 

@@ -13,7 +13,6 @@ from engine.mapreduce.handover import hand_to_local_workers, hand_to_new_process
 from engine.mapreduce.inputs import chunk_files
 from engine.mapreduce.inputs.document_counts import document_counts, named_documents, skip_warnings
 from engine.mapreduce.inputs.input_warnings import check_inputs, input_warnings
-from engine.mapreduce.inputs.typography import TYPOGRAPHY, typography_counts
 from engine.mapreduce.job import hooks_of, is_join, is_map_only
 from engine.mapreduce.loading.job_loader import find_job_class, is_native
 from engine.mapreduce.messages import INPUT_ERRORS
@@ -290,7 +289,6 @@ def _summary_of(
             "memory_bytes": plan.memory,
             "documents": document_counts(input_notes),
             **({"named_documents": named} if (named := named_documents(input_notes)) else {}),
-            **({TYPOGRAPHY: typography} if (typography := typography_counts(result.notes)) else {}),
             **({"map_only": True} if is_map_only(plan.job) else {}),
         },
         warnings + result.warnings,

@@ -72,9 +72,7 @@ correct(tokenizer *self, const uint8_t *at, uint8_t *to, uint32_t code, size_t b
         if (kind == KIND_EXTEND) kind = KIND_LETTER;
         if (plain == KIND_CONNECTOR) joins = (1u << kind | 1u << next) & ALPHANUMERIC;
         if (plain == KIND_CONNECTOR && !joins) return 0;
-        if (code == '_') self->seen.italics += !(1u << kind & ALPHANUMERIC && 1u << next & ALPHANUMERIC);
         joins |= joins_across(kind, plain) >> next & 1;
-        if (joins) count_apostrophe(self, code, ((at[-1] | 0x20) == 'l') & (at[-2] < 'A'));
         if (self->is_prose && is_curly_quote(code)) {
             if (kind == KIND_HEBREW) return 0; /* an apostrophe may end a Hebrew word */
             if (joins) return straighten(self, to);

@@ -14,20 +14,11 @@
 
 typedef enum { CASE_KEEP, CASE_FOLD, CASE_LOWER, CASE_LOWER_TURKIC } token_case;
 
-/* Counts of the places in a text at which the rule "prose" makes a difference. They are estimates:
- * a place in a span that is scanned again counts again. */
-typedef struct {
-    size_t straight, curly; /* apostrophes inside a word */
-    size_t articles;        /* apostrophes that follow the word l, as in l'eau */
-    size_t italics;         /* underscores at an end of a word */
-} typography_counts;
-
 typedef struct {
     const word_rule *letters; /* the rule "marks" or "letters"; NULL for word boundaries */
     token_case letter_case;
     int keeps_numbers, has_dictionary, is_prose;
     elision_list elided_before, elided_after;
-    typography_counts seen;
     int for_ngrams, ends_sentences; /* whether TOKEN_VISIBLE and TOKEN_BREAK are needed */
     int malformed;                  /* a text had bytes that are not UTF-8 */
     token_buffer out, deferred;
@@ -36,13 +27,6 @@ typedef struct {
 } tokenizer;
 
 static inline void put_mark(tokenizer *self, uint8_t mark) { buffer_put(&self->out, &mark, 1); }
-
-/* Count a character that joins two parts of a word, if it is an apostrophe. */
-static inline void count_apostrophe(tokenizer *self, uint32_t code, int follows_l) {
-    self->seen.straight += code == '\'';
-    self->seen.curly += is_curly_quote(code);
-    self->seen.articles += follows_l & (code == '\'' || is_curly_quote(code));
-}
 
 /* Append a text to the output, with its case changed as `letter_case` requires. */
 static void put_cased(tokenizer *self, const uint8_t *at, const uint8_t *end) {
@@ -70,7 +54,6 @@ static void put_cased(tokenizer *self, const uint8_t *at, const uint8_t *end) {
 static void put_segment(tokenizer *self, const uint8_t *at, const uint8_t *end, uint32_t all) {
     if (all & IS_LETTER || (all & IS_NUMBER && self->keeps_numbers)) {
         while (end - at > 3 && text_ends_with_joiner(end)) end -= 3;
-        self->seen.italics += (size_t)(at[0] == '_') + (end[-1] == '_');
         put_cased(self, at, end);
         put_mark(self, 0);
     } else if (self->for_ngrams) {
@@ -141,7 +124,6 @@ static span_result put_segments(tokenizer *self, const uint8_t *at, const uint8_
             joins &= ~KINDS(HANGUL);
         } else {
             if ((across = joins_across(kind, next))) across &= next_kind(self, at, end);
-            if (across) count_apostrophe(self, code, here == begin + 1 && (*begin | 0x20) == 'l');
             int is_joined = joins >> next & 1 || across;
             if (!is_joined && !((last & KIND_MASK) == KIND_ZWJ && properties & IS_PICTURE)) {
                 if (begin < here) put_segment(self, begin, here, all);

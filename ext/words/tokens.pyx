@@ -35,14 +35,11 @@ cdef extern from "token_scan.h" nogil:
     ctypedef struct elision_list:
         uint64_t *keys
         size_t count
-    ctypedef struct typography_counts:
-        size_t straight, curly, articles, italics
     ctypedef struct tokenizer:
         const word_rule *letters
         token_case letter_case
         bint keeps_numbers, has_dictionary, for_ngrams, ends_sentences, malformed, is_prose
         elision_list elided_before, elided_after
-        typography_counts seen
         token_buffer out, deferred, normal, parts, lowered
         uint16_t *direct
 
@@ -176,11 +173,6 @@ cdef class Tokenizer:
     @property
     def malformed(self):
         return self.state.malformed
-
-    def take_typography(self):
-        cdef dict counts = self.state.seen
-        memset(&self.state.seen, 0, sizeof(typography_counts))
-        return counts
 
     cdef int begin(self) except -1:
         enter(&self.busy)

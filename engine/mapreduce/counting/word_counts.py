@@ -18,7 +18,6 @@ from engine.mapreduce.counting.work_folder import WorkFolder
 from engine.mapreduce.inputs.extraction.kinds import extraction_variant
 from engine.mapreduce.inputs.input_files import public_name
 from engine.mapreduce.inputs.listing import find_inputs, find_small_inputs, selection_for
-from engine.mapreduce.inputs.typography import TYPOGRAPHY, prose_advice
 from engine.mapreduce.other_releases import OTHER_RELEASE, RELEASE, own_release, stdin_is_gone
 from engine.mapreduce.outputs.output_committer import OUTPUT_PREFIX
 from engine.mapreduce.request import Request, Summary, default_memory, memory_to_fill
@@ -69,7 +68,6 @@ class WordCounts:
         min_documents: int = 1,
     ) -> None:
         given = dict(request.options)
-        self._given_rule = given.get("words")
         rule = {"words": "prose"} if _needs_prose(given, bool(against)) else {}
         options = DEFAULT_OPTIONS | rule | given | {"table": "yes"}
         # The job keeps rare words, since they are part of the totals.
@@ -153,17 +151,7 @@ class WordCounts:
                 raise error
             counters = dict(summary.counters)
             self._stop_words = counters.pop(STOP_WORDS_COUNTER, 0)
-            summary = summary._replace(output="", counters=counters)
-            self.summaries.append(self._with_advice(summary, request))
-
-    def _with_advice(self, summary: Summary, request: Request) -> Summary:
-        """Remove the statistics about apostrophes and italics from a summary. If they suggest
-        another rule for words, add a warning that says so."""
-        options = dict(request.options)
-        advice = prose_advice(summary.notes.pop(TYPOGRAPHY, {}), options)
-        if advice and self._given_rule in (None, "prose") and "word_pattern" not in options:
-            return summary._replace(warnings=(*summary.warnings, advice))
-        return summary
+            self.summaries.append(summary._replace(output="", counters=counters))
 
     def table(self, top: int | None, corpus: int | None = None) -> SortedTable:
         """Sort the counts, and return the table with the first `top` rows of each group. Raises

@@ -42,9 +42,8 @@ from engine.mapreduce.execution.native_executor import (
     word_too_long,
 )
 from engine.mapreduce.inputs.blocks import Block
-from engine.mapreduce.inputs.typography import TYPOGRAPHY
 from engine.mapreduce.job import Job
-from engine.mapreduce.messages import InputNote, JobConfig, Map, Reduce, Scanned
+from engine.mapreduce.messages import JobConfig, Map, Reduce, Scanned
 from engine.mapreduce.request import memory_to_fill
 from engine.static_typing import TYPE_CHECKING
 from engine.storage.sorted_runs import SegmentRange
@@ -341,10 +340,6 @@ class TokenExecutor(CountExecutor):
     def _finish_map(self) -> None:
         for note in self._finder.lemma_notes():
             self._report.note(note)
-        if text_option(self.job, "table"):
-            counts = self._finder.tokenizer.take_typography() | {"bytes": self._bytes}
-            for name, count in counts.items():
-                self._report.note(InputNote(TYPOGRAPHY, name, count))
 
     def _spill(self) -> None:
         self._end_document(is_whole=False)

@@ -79,14 +79,6 @@ def test_word_of_a_million_pieces_is_found(piece):
     assert len(words) == (1_000_001 if piece == "l'" else 1)
 
 
-@pytest.mark.parametrize("lead", ["", "-  " * 20], ids=["short", "in vectors"])
-def test_typography_is_counted(lead):
-    tokenizer = Tokenizer()
-    tokenizer.tokens(f"{lead}don't l’eau it’s ‘no’ _you_ a_b 3.5 {lead}".encode())
-    assert tokenizer.take_typography() == {"straight": 1, "curly": 2, "articles": 1, "italics": 2}
-    assert not any(tokenizer.take_typography().values())
-
-
 # --- forms ---------------------------------------------------------------------------------------
 
 

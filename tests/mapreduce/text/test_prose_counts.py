@@ -1,11 +1,10 @@
-"""Tests of the rule "prose" in `engine count`: its choice by default, and the hint to use it."""
+"""Tests of the rule "prose" in `engine count`."""
 
-import json
 from pydoc_data.topics import topics
 
 import pytest
-from mapreduce.corpora import PythonCount, counts, json_lines, write
-from support import engine, import_or_skip
+from mapreduce.corpora import PythonCount, counts, write
+from support import import_or_skip
 
 from engine.errors import UsageError
 from engine.mapreduce import count
@@ -70,36 +69,3 @@ def test_stop_words_of_a_language_include_its_elisions():
     assert count(italian, language="it", stop_words="italian") == {"anno": 1, "oro": 1}
     with pytest.raises(UsageError, match="add --words prose"):
         count(text, language="fr", words="unicode")
-
-
-@pytest.mark.parametrize(
-    ("texts", "options", "advice"),
-    [
-        (["don't", "don’t"], {}, "counted apart; add --words prose"),
-        (["_you_ do"], {"ngram": 2}, "underscores; add --words prose"),
-        (["the reader’s"], {"stem": "english"}, "in the stem; add --words prose"),
-        (["l'eau"], {}, "add --language fr"),
-        (["l’eau"], {"words": "prose"}, "add --language fr"),
-        (["don't ‘a’ snake_case", "it's"], {}, ""),
-        (["don’t 'a'"], {}, ""),
-        (["_you_ " + "word " * 50_000], {}, ""),
-        ([MIXED], {"words": "unicode"}, ""),
-        ([MIXED], {"words": "prose"}, ""),
-        (["l'eau"], {"language": "fr"}, ""),
-    ],
-)
-def test_one_line_names_the_rule_if_the_text_needs_it(texts, options, advice, capsys):
-    if "stem" in options:
-        import_or_skip("Stemmer", "text")
-    count([write(f"{n}.txt", text) for n, text in enumerate(texts)], **options)
-    lines = capsys.readouterr().err.splitlines()
-    assert [advice in line for line in lines] == ([True] if advice else [])
-
-
-def test_records_of_two_workers_get_the_advice_and_json_has_it():
-    for name, text in (("a", "don't"), ("b", "don’t")):
-        write(f"in/{name}.jsonl", json_lines([{"text": text}] * 100))
-    ran = engine("count", "in", "--field", "text", "--on", "local", "--workers", 2, "--json")
-    result = json.loads(ran.out)
-    assert ["--words prose" in warning for warning in result["warnings"]] == [True]
-    assert "typography" not in result["notes"]
