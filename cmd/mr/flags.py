@@ -143,7 +143,7 @@ def reading_arguments(parser: Declarations) -> None:
     text_arguments(parser)
     help_text = "set an option of the job; repeatable"
     parser.repeatable("--set", "NAME=VALUE", help_text, type=_name_and_value)
-    help_text = "encoding of inputs without a byte-order mark (default: UTF-8)"
+    help_text = "encoding of the inputs that are not in UTF-8, UTF-16 or UTF-32, such as cp1252"
     parser.option("--encoding", "NAME", help_text, default="")
     for name, (metavar, help_text) in CSV_FLAGS.items():
         parser.option(f"--{name}", metavar, help_text)
@@ -172,6 +172,7 @@ def selection_arguments(parser: Declarations) -> None:
     help_text = "leave out files and archive members that match this pattern"
     parser.repeatable("--exclude", "PATTERN", help_text)
     parser.flag("--skip-unreadable", "skip files that cannot be read, and report how many")
+    parser.flag("--replace-invalid", "read bytes that are invalid in their encoding as U+FFFD")
 
 
 def text_arguments(parser: Declarations) -> None:

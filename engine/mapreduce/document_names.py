@@ -1,5 +1,5 @@
-"""Kinds of the notes with which a job's summary names unreadable or doubtful documents, and a limit
-on the number of such names."""
+"""Kinds of the notes that name the documents which a job has left out, and a limit on the number
+of such names."""
 
 from __future__ import annotations
 
@@ -9,9 +9,7 @@ from engine.static_typing import Iterable
 UNREADABLE, PARTLY_READ, NO_TEXT = "unreadable", "partly read", "no text"
 """Kinds of `InputNote` for a document that was left out, wholly or in part. The note's `detail` is
 the reason."""
-DOUBTFUL = "doubtful"
-"""Kind of the notes that name a document whose text may be wrong; `detail` is the reason."""
-NAMING_KINDS = (UNREADABLE, PARTLY_READ, NO_TEXT, DOUBTFUL)
+NAMING_KINDS = (UNREADABLE, PARTLY_READ, NO_TEXT)
 NAMES_MAX = 10_000
 """Number of documents that a job's summary names for each kind of problem, such as "unreadable".
 Further ones are only counted."""

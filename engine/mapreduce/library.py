@@ -185,6 +185,7 @@ def run(
     include: str | Iterable[str] = (),
     exclude: str | Iterable[str] = (),
     skip_unreadable: bool = False,
+    replace_invalid: bool = False,
 ) -> Result:
     """Run a job on every core and return its result.
 
@@ -211,7 +212,8 @@ def run(
     lists = [_inputs_of(one) for one in inputs]
     request = program_request(
         job,
-        options=as_text(options) + selection_options(include, exclude, skip_unreadable),
+        options=as_text(options)
+        + selection_options(include, exclude, skip_unreadable, replace_invalid),
         reducers=reducers,
         workers=workers,
         on=on,
@@ -429,10 +431,10 @@ def input_names(inputs: Iterable[Any]) -> tuple[str, ...]:
 
 
 def selection_options(
-    include: str | Iterable[str], exclude: str | Iterable[str], skip_unreadable: bool
+    include: str | Iterable[str], exclude: str | Iterable[str], *switches: bool
 ) -> tuple[tuple[str, str], ...]:
-    """Convert the arguments `include`, `exclude` and `skip_unreadable` of `run` to options of a
-    `Request`."""
+    """Convert the arguments `include`, `exclude`, `skip_unreadable` and `replace_invalid` of `run`
+    to options of a `Request`."""
     texts = []
     for given in (include, exclude):
         patterns = (
@@ -443,7 +445,8 @@ def selection_options(
                 f"include and exclude are patterns such as '*.txt', not {given!r:.80}."
             )
         texts.append("\n".join(patterns))
-    named = zip(SELECTION_OPTIONS, [*texts, "yes" if skip_unreadable else ""], strict=True)
+    texts += ("yes" if is_on else "" for is_on in switches)
+    named = zip(SELECTION_OPTIONS, texts, strict=True)
     return tuple(option for option in named if option[1])
 
 

@@ -25,7 +25,7 @@ LAYERS = (
         "engine.static_files",
         "engine.waiting",
     ),
-    ("engine.arguments", "engine.bounded_input"),
+    ("engine.arguments", "engine.bounded_input", "engine.text_decoding"),
     ("engine.runtime.system", "engine.runtime.poll_set"),
     ("engine.sansio", "engine.wire.codec", "engine.wire.schema"),
     ("engine.sansio_server", "engine.wire.envelope"),

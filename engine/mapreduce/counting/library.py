@@ -31,6 +31,7 @@ def count(
     include: str | Iterable[str] = (),
     exclude: str | Iterable[str] = (),
     skip_unreadable: bool = False,
+    replace_invalid: bool = False,
     workers: int | None = None,
     reducers: int | None = None,
     on: Any = "",
@@ -71,7 +72,7 @@ def count(
     request = program_request(
         "wordcount",
         inputs=input_names(inputs),
-        options=selection_options(include, exclude, skip_unreadable),
+        options=selection_options(include, exclude, skip_unreadable, replace_invalid),
         workers=workers,
         reducers=reducers or 0,
         on=on,

@@ -3,7 +3,7 @@ counts as `InputNote`s."""
 
 from __future__ import annotations
 
-from engine.mapreduce.document_names import DOUBTFUL, NO_TEXT, PARTLY_READ, UNREADABLE
+from engine.mapreduce.document_names import NO_TEXT, PARTLY_READ, UNREADABLE
 from engine.mapreduce.messages import InputNote
 from engine.static_typing import Iterable
 
@@ -23,9 +23,8 @@ such document."""
 _SHOWN_MAX = 3
 _WARNINGS = {
     UNREADABLE: "left out {} that cannot be read",
-    PARTLY_READ: "read only the beginning of {}, and left out the rest",
+    PARTLY_READ: "read only a part of {}",
     NO_TEXT: "left out {} without text",
-    DOUBTFUL: "the text of {} may be wrong or incomplete",
 }
 
 

@@ -224,8 +224,11 @@ def order_outputs(paths: Iterable[str], manifests: Mapping[str, dict[str, Any]])
     return ordered
 
 
-SELECTION_OPTIONS = ("input-include", "input-exclude", "input-skip-unreadable")
-"""The job options that carry `--include`, `--exclude` and `--skip-unreadable`. Every job accepts
+GOING_ON_OPTIONS = ("input-skip-unreadable", "input-replace-invalid")
+"""The job options that only decide what happens where a job would otherwise end. Adding one changes
+no finished work."""
+SELECTION_OPTIONS = ("input-include", "input-exclude", *GOING_ON_OPTIONS)
+"""The job options that carry the flags of the same names, such as `--include`. Every job accepts
 them. Several patterns are separated by newlines."""
 TWO_PASSES = "input-two-passes"
 """Name of the job option that makes workers read each tar archive twice: first its names, and then
@@ -236,12 +239,13 @@ adds the last three for workers."""
 
 
 class Selection(Record):
-    """Which input files a job reads: the values of `--include`, `--exclude` and
-    `--skip-unreadable`, and the data that workers need to apply them."""
+    """Which input files a job reads: the values of `--include`, `--exclude`, `--skip-unreadable`
+    and `--replace-invalid`, and the data that workers need to apply them."""
 
     include: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
     skips_unreadable: bool = False
+    replaces_invalid: bool = False
     has_two_passes: bool = False
     """True if each tar archive is read twice, first for its names and then for its files. See
     `decoding.member_plan` for when that is needed."""
@@ -274,8 +278,8 @@ class Selection(Record):
 def selection_of(options: tuple[tuple[str, str], ...]) -> Selection:
     """Build a `Selection` from a job's options, such as `input-include`."""
     given = dict(options)
-    include, exclude, skips, twice, roots, count = (given.get(name, "") for name in INPUT_OPTIONS)
+    include, exclude, *flags, roots, count = (given.get(name, "") for name in INPUT_OPTIONS)
     patterns = [tuple(text.split("\n")) if text else () for text in (include, exclude)]
-    switches = [text.lower() in ("yes", "true", "on", "1") for text in (skips, twice)]
+    switches = [text.lower() in ("yes", "true", "on", "1") for text in flags]
     context = tuple(roots.split("\0")) if roots else (), int(count) if count.isdecimal() else 1
     return Selection._make([*patterns, *switches, *context])

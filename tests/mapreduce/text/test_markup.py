@@ -13,7 +13,7 @@ from engine.mapreduce.inputs.extraction import embedded, kinds, xml_walker
 from engine.mapreduce.inputs.extraction import zipped as packages
 from engine.mapreduce.inputs.extraction.docx import docx_text
 from engine.mapreduce.inputs.extraction.epub import epub_text
-from engine.mapreduce.inputs.extraction.kinds import DoubtfulText
+from engine.mapreduce.inputs.extraction.kinds import PartialText
 from engine.mapreduce.inputs.extraction.odt import odt_text
 from engine.mapreduce.inputs.extraction.web_pages import html_text, page_text
 from engine.mapreduce.inputs.extraction.xml_text import stream_text, xml_file_text, xml_text
@@ -147,7 +147,7 @@ def test_epub_reads_each_type_of_page(media_type, content):
 
 def test_epub_warns_of_a_chapter_that_it_cannot_read():
     warning = "its part book/a is in an unsupported format"
-    assert epub_text(book_with("application/pdf", ""), "") == DoubtfulText("", warning)
+    assert epub_text(book_with("application/pdf", ""), "") == PartialText("", warning)
     assert epub_text(book_with("image/png", ""), "") == ""
 
 
@@ -373,7 +373,7 @@ def test_odt_gives_the_visible_words(body):
 def test_page_that_hides_nearly_all_of_its_text_has_a_warning(shown, hidden, is_doubtful):
     page = f"<p>{'menu ' * shown}</p><div hidden>{'story ' * hidden}</div>"
     found = page_text(page.encode(), "")
-    assert isinstance(found, DoubtfulText) == is_doubtful
+    assert isinstance(found, PartialText) == is_doubtful
     assert (found.text if is_doubtful else found).split() == [b"menu"] * shown
 
 

@@ -6,7 +6,7 @@ import pytest
 from mapreduce.text.sample_documents import extract, response
 from support import IN_CI, run
 
-from engine.mapreduce.inputs.extraction.kinds import DoubtfulText
+from engine.mapreduce.inputs.extraction.kinds import PartialText
 from engine.mapreduce.inputs.extraction.pdf import pdf_text
 
 LETTER, MARK, BLANK = (500, 50, 0, 450, 600), (0, 150, 700, 350, 800), (250, 0, 0, 0, 0)
@@ -99,7 +99,7 @@ def courier(text, x=100, y=700):
 
 
 def reason_of(result):
-    return result.reason if isinstance(result, DoubtfulText) else ""
+    return result.reason if isinstance(result, PartialText) else ""
 
 
 # --- only what is on the page --------------------------------------------------------------------

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from engine.mapreduce.inputs.extraction.embedded import Embedded
-from engine.mapreduce.inputs.extraction.kinds import DoubtfulText
+from engine.mapreduce.inputs.extraction.kinds import PartialText
 from engine.mapreduce.inputs.extraction.note_marks import GAP, RAISED, RAISED_END
 from engine.mapreduce.inputs.extraction.pptx import drawing_text
 from engine.mapreduce.inputs.extraction.styles import Styles
@@ -203,7 +203,7 @@ class _PartWalker(Walker):
             self.insert(embedded.text_of(relation["Target"], read))
 
 
-def docx_text(data: bytes, option: str, outer: Embedded | None = None) -> str | DoubtfulText:
+def docx_text(data: bytes, option: str, outer: Embedded | None = None) -> str | PartialText:
     """Return the text of a Word document: its body, followed by its footnotes and endnotes."""
     package = Package(data)
     main = next(iter(targets(package.relations(""), "officeDocument")), "word/document.xml")

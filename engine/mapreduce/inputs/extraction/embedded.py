@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.extraction import charsets, kinds
-from engine.mapreduce.inputs.extraction.kinds import KINDS, DoubtfulText, Refusal
+from engine.mapreduce.inputs.extraction.kinds import KINDS, PartialText, Refusal
 from engine.mapreduce.inputs.extraction.process import function_of
 from engine.mapreduce.inputs.extraction.zipped import Package
 from engine.mapreduce.inputs.input_files import HEAD_BYTES
@@ -64,13 +64,13 @@ class Embedded:
         part NAME is …"."""
         self._faults.setdefault(name, f"its part {name:.100} is {reason}")
 
-    def result(self, text: str) -> str | DoubtfulText:
-        """Return `text` unchanged, or as a `DoubtfulText` with a warning if embedded files were
+    def result(self, text: str) -> str | PartialText:
+        """Return `text` unchanged, or as a `PartialText` with a warning if embedded files were
         left out."""
         if not self._faults:
             return text
         first, *others = self._faults.values()
-        return DoubtfulText(text, f"{first}; {len(others):,} more left out" if others else first)
+        return PartialText(text, f"{first}; {len(others):,} more left out" if others else first)
 
     def _read_document(self, name: str) -> str:
         if self._depth > NESTING_MAX:
@@ -86,7 +86,7 @@ class Embedded:
             self._outermost.charge(Package(data).unpacked_size())
         context = (self,) if kind in _NESTING_KINDS else ()
         text = function_of(KINDS[kind].extract)(data, self._option, *context)
-        if isinstance(text, DoubtfulText):
+        if isinstance(text, PartialText):
             self.leave_out(name, f"doubtful, since {text.reason}")
             text = text.text
         return text if isinstance(text, str) else str(text, "utf-8", "replace")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from urllib.parse import unquote
 
 from engine.mapreduce.inputs.extraction.embedded import Embedded
-from engine.mapreduce.inputs.extraction.kinds import DoubtfulText, Refusal
+from engine.mapreduce.inputs.extraction.kinds import PartialText, Refusal
 from engine.mapreduce.inputs.extraction.web_pages import html_text, svg_text
 from engine.mapreduce.inputs.extraction.xml_text import xml_text
 from engine.mapreduce.inputs.extraction.zipped import Package
@@ -18,7 +18,7 @@ _OTHER_READERS = {
 """The functions that extract the text of an e-book's chapters that are not XHTML, by media type."""
 
 
-def epub_text(data: bytes, option: str) -> str | DoubtfulText:
+def epub_text(data: bytes, option: str) -> str | PartialText:
     """Return the text of the chapters of an EPUB e-book, in reading order."""
     package = Package(data)
     embedded = Embedded(package, option)

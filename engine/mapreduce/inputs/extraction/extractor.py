@@ -10,13 +10,13 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 
-from engine.mapreduce.document_names import DOUBTFUL, NO_TEXT
+from engine.mapreduce.document_names import NO_TEXT, PARTLY_READ
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.blocks import Block, Document, Reading
 from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.document_counts import EMPTY, SKIPPED, count_note
 from engine.mapreduce.inputs.extraction import kinds
-from engine.mapreduce.inputs.extraction.kinds import KINDS, DoubtfulText, NoText, Page, Refusal
+from engine.mapreduce.inputs.extraction.kinds import KINDS, NoText, Page, PartialText, Refusal
 from engine.mapreduce.inputs.extraction.process import ExtractionProcess, ProcessKilled, function_of
 from engine.mapreduce.inputs.file_types import UnreadableFile
 from engine.mapreduce.messages import InputNote
@@ -38,7 +38,7 @@ class Extractor:
     document that cannot be read."""
 
     def __init__(self, reading: Reading) -> None:
-        self._encoding = reading.encoding
+        self._encoding, self._skips = reading.encoding, reading.selection.skips_unreadable
         self._process = ExtractionProcess(reading.beat)
 
     def close(self) -> None:
@@ -131,7 +131,7 @@ class Extractor:
         self, document: Document, pieces: Iterable[bytes], note: Note, *, in_worker: bool = False
     ) -> bytes:
         kind, arguments = document.kind, (self._encoding, *document.layout)
-        text: bytes | DoubtfulText
+        text: bytes | PartialText
         try:
             if in_worker:
                 text = function_of(KINDS[kind].extract)(b"".join(pieces), *arguments)
@@ -146,8 +146,10 @@ class Extractor:
             if reason := str(error):
                 note(InputNote(NO_TEXT, _shown(document), 1, detail=reason))
             return b""
-        if isinstance(text, DoubtfulText):
-            note(InputNote(DOUBTFUL, _shown(document), 1, detail=text.reason))
+        if isinstance(text, PartialText):
+            if not self._skips:
+                raise _refused(document, Refusal(text.reason))
+            note(InputNote(PARTLY_READ, _shown(document), 1, detail=text.reason))
             assert isinstance(text.text, bytes), text  # the process has encoded it
             text = text.text
         if text and not text.isspace():

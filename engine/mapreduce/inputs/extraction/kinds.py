@@ -22,7 +22,7 @@ class Kind(Record):
     """Name of the function that extracts the text, or "" if the data already is the text.
 
     It is called as `function(data, encoding_option, *context)`, and returns a `str`, UTF-8 bytes or
-    a `DoubtfulText`.
+    a `PartialText`.
     """
     packages: tuple[str, ...] = ()
     """The third-party modules that this kind of document needs. The optional extra `text` installs
@@ -115,14 +115,12 @@ class Bundle(Record):
     data."""
 
 
-class DoubtfulText(Record):
-    """Extracted text that may be wrong or incomplete. The job uses it, but warns about the
-    document."""
+class PartialText(Record):
+    """Extracted text of which a part is missing. The job uses it only with `--skip-unreadable`."""
 
     text: str | bytes
     reason: str
-    """What is wrong, and what the user can do about it. The warning shows this in brackets after
-    the document's name."""
+    """What is missing. It completes the sentence "FILE is …"."""
 
 
 class Refusal(Exception):

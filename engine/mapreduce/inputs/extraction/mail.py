@@ -20,9 +20,9 @@ from engine.mapreduce.inputs.extraction import charsets, kinds
 from engine.mapreduce.inputs.extraction.kinds import (
     KINDS,
     MAIL,
-    DoubtfulText,
     NoText,
     Page,
+    PartialText,
     Refusal,
 )
 from engine.mapreduce.inputs.input_files import HEAD_BYTES
@@ -111,7 +111,7 @@ def _parse(data: bytes, depth: int) -> _Part:
     return parser.close()
 
 
-def mail_text(data: bytes, option: str) -> bytes | DoubtfulText:
+def mail_text(data: bytes, option: str) -> bytes | PartialText:
     """Return the text of the body of an e-mail. Raises NoText if all of it is encrypted."""
     data = b"".join(without_wide_encoding(Source(data))).removeprefix(codecs.BOM_UTF8)
     if length := _apple_length.match(data):  # .emlx has it before the message, and a plist after it
@@ -121,7 +121,7 @@ def mail_text(data: bytes, option: str) -> bytes | DoubtfulText:
     if body.is_encrypted and not text:
         raise NoText("an encrypted mail")
     doubt = "a part of it is encrypted" if body.is_encrypted else body.doubt
-    return DoubtfulText(text, doubt) if doubt else text
+    return PartialText(text, doubt) if doubt else text
 
 
 class _Body:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from engine.mapreduce.inputs.extraction.embedded import Embedded
-from engine.mapreduce.inputs.extraction.kinds import DoubtfulText, Refusal
+from engine.mapreduce.inputs.extraction.kinds import PartialText, Refusal
 from engine.mapreduce.inputs.extraction.note_marks import RAISED, RAISED_END
 from engine.mapreduce.inputs.extraction.styles import Styles
 from engine.mapreduce.inputs.extraction.xml_walker import Vocabulary, Walker, attribute, names
@@ -119,7 +119,7 @@ class _ContentWalker(Walker):
         return walker.read(self._package.pieces(name))
 
 
-def odt_text(data: bytes, option: str, outer: Embedded | None = None) -> str | DoubtfulText:
+def odt_text(data: bytes, option: str, outer: Embedded | None = None) -> str | PartialText:
     """Return the text of an OpenDocument file. Each footnote appears where it is referenced."""
     package = Package(data)
     is_encrypted = package.attributes("META-INF/manifest.xml", "encryption-data")

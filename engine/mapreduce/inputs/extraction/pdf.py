@@ -14,7 +14,7 @@ from unicodedata import normalize
 import pypdfium2
 
 from engine.mapreduce.inputs.extraction.divided_words import LINE_HYPHEN, join_divided_words
-from engine.mapreduce.inputs.extraction.kinds import DoubtfulText, Refusal
+from engine.mapreduce.inputs.extraction.kinds import PartialText, Refusal
 from engine.mapreduce.inputs.extraction.pdf_accents import place_accents
 from engine.mapreduce.inputs.extraction.pdf_characters import Characters
 from engine.mapreduce.inputs.extraction.pdf_clusters import page_clusters
@@ -31,8 +31,8 @@ _spaces = re.compile("[ \r\n]{2,}")
 _last_hyphen = re.compile(r"[-\xad](?<=[^\s\d-].)\n(?=\w)")
 
 
-def pdf_text(data: bytes, option: str) -> str | DoubtfulText:
-    """Return the text of all pages of a PDF file, as a `DoubtfulText` if it seems wrong or
+def pdf_text(data: bytes, option: str) -> str | PartialText:
+    """Return the text of all pages of a PDF file, as a `PartialText` if it seems wrong or
     incomplete. Raises Refusal if the file is encrypted or damaged."""
     try:
         document = pypdfium2.PdfDocument(data)
@@ -45,7 +45,7 @@ def pdf_text(data: bytes, option: str) -> str | DoubtfulText:
     text = "\n\n".join(page.text for page in pages if page.text).replace(LOST, "")
     text = _presentation_form.sub(lambda found: normalize("NFKC", found[0]).strip(), text)
     text = join_divided_words(text)
-    return DoubtfulText(text, reason) if text and (reason := doubts(pages)) else text
+    return PartialText(text, reason) if text and (reason := doubts(pages)) else text
 
 
 def _read_page(page: pypdfium2.PdfPage) -> PageText:

@@ -25,7 +25,7 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import JobFailed
 from engine.mapreduce.inputs.extraction.charsets import MALFORMED
-from engine.mapreduce.inputs.extraction.kinds import KINDS, DoubtfulText, NoText, Refusal
+from engine.mapreduce.inputs.extraction.kinds import KINDS, NoText, PartialText, Refusal
 from engine.mapreduce.inputs.records.record_formats import RECORD_BYTES_MAX
 from engine.runtime.packets import (
     PacketReader,
@@ -76,7 +76,7 @@ class ExtractionProcess:
 
     def extract(
         self, kind: str, pieces: Iterable[bytes], arguments: tuple[Any, ...]
-    ) -> bytes | DoubtfulText:
+    ) -> bytes | PartialText:
         """Return the text of a document as UTF-8. Raises Refusal, NoText and ProcessKilled."""
         if self._process is None:
             self._start()
@@ -99,7 +99,7 @@ class ExtractionProcess:
         status, text, reason = reply
         if status != _TEXT:
             raise {_NO_TEXT: NoText, _REFUSED: Refusal, _BROKEN: JobFailed}[status](reason)
-        return DoubtfulText(text, reason) if reason else text
+        return PartialText(text, reason) if reason else text
 
     def _start(self) -> None:
         from engine.runtime.interpreter import Interpreter, import_name
@@ -178,7 +178,7 @@ def serve(descriptor: int) -> None:
 def _extract(kind: str, data: bytes, arguments: tuple[Any, ...]) -> tuple[int, bytes, str]:
     try:
         result = function_of(KINDS[kind].extract)(data, *arguments)
-        text, reason = result if isinstance(result, DoubtfulText) else (result, "")
+        text, reason = result if isinstance(result, PartialText) else (result, "")
         text = text if isinstance(text, bytes) else text.encode("utf-8", "replace")
     except NoText as error:
         return _NO_TEXT, b"", str(error)

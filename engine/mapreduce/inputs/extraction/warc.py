@@ -18,9 +18,9 @@ from engine.mapreduce.inputs.extraction.kinds import (
     KINDS,
     WARC,
     WET,
-    DoubtfulText,
     NoText,
     Page,
+    PartialText,
     Refusal,
 )
 
@@ -101,7 +101,7 @@ def _without_parameters(media_type: str) -> str:
 
 def record_text(
     data: bytes, option: str, media_type: str, is_http: bool
-) -> str | bytes | DoubtfulText:
+) -> str | bytes | PartialText:
     """Return the text of one page of a web archive. With `is_http`, `data` is a whole HTTP
     response, and otherwise only its body.
 

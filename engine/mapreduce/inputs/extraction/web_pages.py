@@ -18,7 +18,7 @@ from engine.kernels import html_tags
 from engine.kernels.html_tags import HINTED, LINE_END
 from engine.mapreduce.inputs.extraction import charsets
 from engine.mapreduce.inputs.extraction.divided_words import LINE_HYPHEN, join_divided_words
-from engine.mapreduce.inputs.extraction.kinds import DoubtfulText
+from engine.mapreduce.inputs.extraction.kinds import PartialText
 from engine.mapreduce.inputs.extraction.note_marks import GAP, RAISED, RAISED_END, separate_marks
 
 _EMPTY = ("img", "input", "area", "embed")
@@ -60,14 +60,14 @@ _initial = re.compile(r"\W?[^\W\d]\W?")
 """Matches the text of a drop cap: one letter, perhaps with a quotation mark or an apostrophe."""
 
 
-def page_text(data: bytes, option: str) -> bytes | DoubtfulText:
+def page_text(data: bytes, option: str) -> bytes | PartialText:
     """Return the text of an HTML page. It comes with a warning if nearly all of the page's text is
     hidden, as on a page that a script reveals."""
     text = html_text(data, option)
     if len(text) < _FRAME_BYTES_MAX < len(data) and _may_hide(data):
         whole = html_text(data, option, applies_attributes=False)
         if len(whole) > _FRAME_BYTES_MAX + 4 * len(text):
-            return DoubtfulText(text, "most of it is hidden; if a browser shows it, save it there")
+            return PartialText(text, "most of it is hidden; if a browser shows it, save it there")
     return text
 
 

@@ -10,7 +10,7 @@ from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.decoding.text_encodings import transcode
 from engine.mapreduce.inputs.extraction import charsets
 from engine.mapreduce.inputs.extraction.divided_words import LINE_HYPHEN, join_divided_words
-from engine.mapreduce.inputs.extraction.kinds import DoubtfulText, Refusal
+from engine.mapreduce.inputs.extraction.kinds import PartialText, Refusal
 from engine.mapreduce.inputs.extraction.note_marks import GAP, RAISED, RAISED_END
 from engine.mapreduce.inputs.extraction.xml_walker import BLOCK, LINE, Vocabulary, Walker, names
 from engine.mapreduce.inputs.text_kinds import has_many_html_tags
@@ -185,16 +185,16 @@ def _mark_division(found: re.Match[str]) -> str:
     return hyphen + _divided.sub(_mark_division, between) + second
 
 
-def xml_file_text(data: bytes, option: str) -> str | DoubtfulText:
+def xml_file_text(data: bytes, option: str) -> str | PartialText:
     """Return the text of an XML file. It comes with a warning if it seems to include more than
     prose: the internals of an office program, base64 data or HTML tags."""
     text = xml_text(data, option)
     if _office_root.search(data, 0, _HEAD_BYTES):
-        return DoubtfulText(text, "it is the XML of an office program; save it as docx or odt")
+        return PartialText(text, "it is the XML of an office program; save it as docx or odt")
     if _base64.search(text):
-        return DoubtfulText(text, "it has encoded data, such as a picture; remove that")
+        return PartialText(text, "it has encoded data, such as a picture; remove that")
     if has_many_html_tags(text[:_HEAD_BYTES].encode()):
-        return DoubtfulText(text, "its texts are HTML, whose tags were counted; convert them")
+        return PartialText(text, "its texts are HTML, whose tags were counted; convert them")
     return text
 
 
