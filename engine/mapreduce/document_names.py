@@ -9,7 +9,9 @@ from engine.static_typing import Iterable
 UNREADABLE, PARTLY_READ, NO_TEXT = "unreadable", "partly read", "no text"
 """Kinds of `InputNote` for a document that was left out, wholly or in part. The note's `detail` is
 the reason."""
-NAMING_KINDS = (UNREADABLE, PARTLY_READ, NO_TEXT)
+REPLACED = "invalid bytes"
+"""Kind of `InputNote` for a document in which `--replace-invalid` has replaced bytes."""
+NAMING_KINDS = (UNREADABLE, PARTLY_READ, NO_TEXT, REPLACED)
 NAMES_MAX = 10_000
 """Number of documents that a job's summary names for each kind of problem, such as "unreadable".
 Further ones are only counted."""

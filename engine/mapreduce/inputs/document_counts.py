@@ -3,7 +3,7 @@ counts as `InputNote`s."""
 
 from __future__ import annotations
 
-from engine.mapreduce.document_names import NO_TEXT, PARTLY_READ, UNREADABLE
+from engine.mapreduce.document_names import NAMING_KINDS, PARTLY_READ, REPLACED, UNREADABLE
 from engine.mapreduce.messages import InputNote
 from engine.static_typing import Iterable
 
@@ -16,15 +16,11 @@ read also counts as stripped if `--strip-gutenberg` has found a licence in it.""
 PLAIN, BINARY_FILE, OTHER = "text", "binary", "other"
 """The kinds under which documents are counted if no text is extracted from them: plain text, binary
 files, and unreadable files of other kinds."""
-REFUSED = "refused"
-"""Kind of the `InputNote` that counts the unreadable documents which were left out although
-`--skip-unreadable` was not given. Its `path` is empty, and its `detail` is the error of the first
-such document."""
 _SHOWN_MAX = 3
 _WARNINGS = {
     UNREADABLE: "left out {} that cannot be read",
     PARTLY_READ: "read only a part of {}",
-    NO_TEXT: "left out {} without text",
+    REPLACED: "replaced invalid bytes in {}",
 }
 
 
@@ -52,19 +48,21 @@ def document_counts(notes: Iterable[InputNote]) -> dict[str, dict[str, int]]:
 
 
 def named_documents(notes: Iterable[InputNote]) -> list[dict[str, str]]:
-    """Return the name, problem and reason of each document that was left out or whose text is
-    doubtful. This is the sorted list that `--json` prints."""
-    rows = {(one.path, one.kind, one.detail) for one in notes if one.kind in _WARNINGS and one.path}
-    return [{"name": name, "problem": kind, "reason": why} for name, kind, why in sorted(rows)]
+    """Return the name, problem and reason of each document that was left out, wholly or in part.
+    This is the sorted list that `--json` prints."""
+    rows = {(one.path, one.kind): one.detail for one in notes if one.kind in NAMING_KINDS}
+    named = sorted(key for key in rows if key[0])
+    return [{"name": name, "problem": kind, "reason": rows[name, kind]} for name, kind in named]
 
 
 def skip_warnings(notes: Iterable[InputNote]) -> list[str]:
-    """Return warnings about the documents that were left out, or whose extracted text may be wrong.
+    """Return warnings about what `--skip-unreadable` and `--replace-invalid` have left out.
     Each warning gives their number, and names the first few."""
     notes, warnings = list(notes), []
     for kind, text in _WARNINGS.items():
         named = {note.path: note.detail for note in notes if note.kind == kind and note.path}
-        if total := sum(note.amount for note in notes if note.kind == kind):
+        unnamed = sum(note.amount for note in notes if note.kind == kind and not note.path)
+        if total := len(named) + unnamed:
             first = [f"{path} ({named[path]})" for path in sorted(named)[:_SHOWN_MAX]]
             more = f" and {total - len(first):,} more" if total > len(first) else ""
             if len(named) > len(first):

@@ -16,19 +16,17 @@ from engine.mapreduce.inputs.blocks import Block, Document, Reading, RecordReade
 from engine.mapreduce.inputs.decoding.decoder_threads import DecoderThreads
 from engine.mapreduce.inputs.decoding.decompression import DamagedInput
 from engine.mapreduce.inputs.decoding.source import Source
-from engine.mapreduce.inputs.decoding.unpacking import DamagedDocument, OpenInput, Unpacker
+from engine.mapreduce.inputs.decoding.unpacking import OpenInput, Unpacker
 from engine.mapreduce.inputs.document_counts import (
     DOCUMENTS,
     EMPTY,
     OTHER,
     PLAIN,
-    REFUSED,
     count_note,
     unreadable_notes,
 )
 from engine.mapreduce.inputs.file_types import (
     DamagedFile,
-    PartlyUnreadable,
     UnreadableFile,
     is_packed,
     is_plain_file,
@@ -312,11 +310,7 @@ class DocumentReader:
           Otherwise the result would depend on the number of workers, which decides how much is read
           before an error.
         """
-        if self._skips:
-            return True
-        if not self._may_skip or is_named or has_begun or isinstance(error, PartlyUnreadable):
-            return False
-        return isinstance(error, UnreadableFile | DamagedDocument)
+        return self._skips
 
     def _skipping(
         self, found: OpenInput, blocks: Iterable[Block], notes: _Notes
@@ -344,14 +338,12 @@ class DocumentReader:
     def _notes_of(self, path: str, error: Exception, *, has_begun: bool = False) -> list[InputNote]:
         """Return the `InputNote`s which report that a file was skipped, or only partly read,
         because of `error`."""
-        reason, kind, message = "damaged", "", f"{path} is damaged ({error}); copy it again."
+        reason, kind = "damaged", ""
         if isinstance(error, UnreadableFile):
             path, reason, kind = error.name or path, error.reason, error.kind
-            message = self._with_advice(error)
         if has_begun:
             return [InputNote(PARTLY_READ, path, 1, detail=reason)]
-        refused = [] if self._skips else [InputNote(REFUSED, "", 1, detail=message)]
-        return [*unreadable_notes(path, reason, kind or OTHER), *refused]
+        return [*unreadable_notes(path, reason, kind or OTHER)]
 
     def _with_advice(self, error: UnreadableFile) -> str:
         """Return the message of the error for an unreadable file, extended by the flags or settings

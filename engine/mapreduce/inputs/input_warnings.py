@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 
-from engine.errors import JobFailed, UsageError
-from engine.mapreduce.inputs.document_counts import DOCUMENTS, READ, REFUSED, STRIPPED
+from engine.errors import JobFailed
+from engine.mapreduce.inputs.document_counts import DOCUMENTS, STRIPPED
 from engine.mapreduce.inputs.input_files import AFTER_END, EDITIONS, NO_BYTES, NOT_SELECTED
 from engine.mapreduce.messages import InputNote
-from engine.mapreduce.request import WARNINGS_MAX
 
 MALFORMED, NO_FIELD, NO_GROUP, JSON_PARTS = "malformed", "field", "group", "json parts"
 UNMARKED, MARKER_DISTRUSTED, GROUP_LIST = "gutenberg unmarked", "gutenberg kept", "group list"
@@ -58,15 +57,7 @@ def input_warnings(notes: Iterable[InputNote]) -> list[str]:
     """Return the warnings about a job's inputs. `notes` has the `InputNote`s of all map tasks, in
     the order of the input."""
     by_kind = _by_kind(notes)
-    named, others = _documents(by_kind[MALFORMED], WARNINGS_MAX)
-    warnings = [_malformed(note) for note in named]
-    if others:
-        warnings.append(f"and {others} more with malformed text.")
-    for kind in sorted(kind for kind in by_kind if kind.startswith(MEANINGLESS)):
-        (note,), others = _documents(by_kind[kind], 1)
-        subject = f"{note.path} and {others:,} more seem" if others else f"{note.path} seems"
-        fields = f" (it has {note.names})" if note.names else ""
-        warnings.append(f"{subject} to be {note.subject}, {note.detail}{fields}.")
+    warnings = []
     if absent := _absent_field(by_kind, FIELD_FOUND):
         warnings.append(f"no record has {absent}.")
     elif by_kind[NO_FIELD]:
@@ -110,13 +101,9 @@ def input_warnings(notes: Iterable[InputNote]) -> list[str]:
 
 
 def check_inputs(notes: Iterable[InputNote]) -> None:
-    """Raise JobFailed or UsageError if the `InputNote`s of all map tasks show that the job's result
-    is meaningless, for example because no document could be read."""
+    """Raise JobFailed if the `InputNote`s of all map tasks show that the job's result
+    is meaningless, for example because no record has the field of `--by`."""
     by_kind = _by_kind(notes)
-    refused = by_kind[REFUSED].get("")
-    if refused and not any(path.endswith(f" {READ}") for path in by_kind[DOCUMENTS]):
-        summary = f"None of {refused.amount:,} documents can be read: "
-        raise UsageError(summary + refused.detail if refused.amount > 1 else refused.detail)
     if by_kind[NOT_SELECTED]:
         (note,), others = _documents(by_kind[NOT_SELECTED], 1)
         if 1 + others >= int(note.subject):
@@ -182,12 +169,3 @@ def _documents(notes: dict[str, InputNote], limit: int) -> tuple[list[InputNote]
     named = [note for note in notes.values() if note.path]
     unnamed = notes[""].amount if "" in notes else 0
     return named[:limit], len(named[limit:]) + unnamed
-
-
-def _malformed(note: InputNote) -> str:
-    count = note.amount
-    if note.subject == "utf-8":
-        wrong = "1 byte is" if count == 1 else f"{count:,} bytes are"
-        return f"{note.path}: {wrong} not UTF-8; {note.detail}."
-    places = f"{count:,} {'place' if count == 1 else 'places'}"
-    return f"{note.path}: {places} cannot be decoded as {note.subject}; {note.detail}."
