@@ -5,8 +5,7 @@ known counts.
 
 * `catalogue`: the known texts, their editions and digests
 * `fetch`: fills a folder with books from the first source that works
-* `providers`: the sources. They use `download` (HTTP), `gutenberg`, `npm`, `npm_config`,
-  `integrity` and `archives`.
+* `providers`: the sources. They use `download` (HTTP), `gutenberg`, `npm` and `archives`.
 * `generate`: writes prose of any size; `text_model` defines its statistics
 * `dataset_dir`: installs texts with a manifest, so that the next run repairs an interrupted one
 """

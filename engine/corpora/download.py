@@ -1,11 +1,10 @@
-"""Download single files over HTTP, with short timeouts and a size limit.
+"""Download single files over HTTP, with a timeout and a size limit.
 
 The usual environment variables apply: those for proxies, `SSL_CERT_FILE` and `SSL_CERT_DIR`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from engine import __version__
@@ -13,15 +12,9 @@ from engine.waiting import pause
 
 if TYPE_CHECKING:
     from http.client import HTTPResponse
-    from urllib.request import OpenerDirector
 
-CONNECT_SECONDS = 3.0
-"""Timeout of a connection to one address."""
-REACH_SECONDS = 7.0
-"""Timeout for the name lookup and the connection attempts to all addresses together. It exceeds the
-5 seconds after which resolvers try their second server."""
-READ_SECONDS = 20.0
-"""Timeout of each read, once connected."""
+TIMEOUT_SECONDS = 10
+"""Timeout of each attempt to connect, and of each read."""
 AGENT = f"engine-data-fetch/{__version__} (a few texts, one request after another)"
 ROBOTS_BYTES_MAX = 1 << 20
 
@@ -55,7 +48,7 @@ def get(url: str, *, limit: int) -> bytes:
         raise SourceUnavailable(f"{display_url}: only http and https addresses are read")
     request = urllib.request.Request(url, headers={"User-Agent": AGENT})
     try:
-        with _opener().open(request, timeout=CONNECT_SECONDS) as response:
+        with urllib.request.urlopen(request, timeout=TIMEOUT_SECONDS) as response:
             return _read_body(response, limit, display_url)
     except urllib.error.HTTPError as error:
         kind = Missing if error.code in (404, 410) else SourceUnavailable
@@ -111,55 +104,3 @@ class PoliteClient:
             pause(self.pause)
         self._first = False
         return get(url, limit=limit)
-
-
-def _connect_in_time(connect: Callable[[], None]) -> None:
-    """Call `connect`, and give up after `REACH_SECONDS`. It runs in a thread, because a name lookup
-    has no timeout of its own. Raises OSError."""
-    import queue
-    import threading
-
-    outcome: queue.SimpleQueue[Exception | None] = queue.SimpleQueue()
-
-    def run() -> None:
-        try:
-            connect()
-        except Exception as error:
-            outcome.put(error)
-        else:
-            outcome.put(None)
-
-    threading.Thread(target=run, daemon=True).start()
-    try:
-        error = outcome.get(timeout=REACH_SECONDS)
-    except queue.Empty:
-        raise TimeoutError(f"no connection within {REACH_SECONDS:g} seconds") from None
-    if error is not None:
-        raise error
-
-
-def _opener() -> OpenerDirector:
-    """Return an opener with one timeout for connecting and a longer one for reading."""
-    import http.client
-    import ssl
-    import urllib.request
-
-    class Plain(http.client.HTTPConnection):
-        def connect(self) -> None:
-            _connect_in_time(super().connect)
-            self.sock.settimeout(READ_SECONDS)
-
-    class Secure(http.client.HTTPSConnection):
-        def connect(self) -> None:
-            _connect_in_time(super().connect)
-            self.sock.settimeout(READ_SECONDS)
-
-    class OpenPlain(urllib.request.HTTPHandler):
-        def http_open(self, request: urllib.request.Request) -> http.client.HTTPResponse:
-            return self.do_open(Plain, request)
-
-    class OpenSecure(urllib.request.HTTPSHandler):
-        def https_open(self, request: urllib.request.Request) -> http.client.HTTPResponse:
-            return self.do_open(Secure, request, context=ssl.create_default_context())
-
-    return urllib.request.build_opener(OpenPlain, OpenSecure)

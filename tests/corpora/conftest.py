@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 from mapreduce.web_servers import serving
 
-from engine.corpora import npm_config
+from engine.corpora import npm
 
 
 class Site(http.server.ThreadingHTTPServer):
@@ -60,7 +60,7 @@ def isolated(monkeypatch, tmp_path):
             monkeypatch.delenv(name)
     monkeypatch.setenv("PATH", str(tmp_path / "programs"))
     monkeypatch.setenv("HOME", str(tmp_path / "user"))
-    monkeypatch.setattr(npm_config, "USUAL_GLOBAL_FILES", ())
+    monkeypatch.setattr(npm, "NPMRC_FILES", (".npmrc", "~/.npmrc"))
     monkeypatch.chdir(tmp_path)
     look_up, others = socket.getaddrinfo, []
 

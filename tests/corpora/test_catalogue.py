@@ -7,7 +7,6 @@ from mapreduce.corpora import compress, tar_of
 
 from engine.corpora import archives
 from engine.corpora.catalogue import load_catalogue
-from engine.corpora.integrity import strongest_hashes
 
 PACKAGE = compress(tar_of([("a.txt", random.Random(1).randbytes(3000))]), "gz")
 
@@ -38,7 +37,7 @@ def test_catalogue_is_complete():
         assert text.title
         assert text.author
         assert "Project Gutenberg" in text.licence
-    assert strongest_hashes(catalogue.editions["npm"].integrity)[0] == "sha512"
+    assert catalogue.editions["npm"].integrity.startswith("sha512-")
     for edition in catalogue.exact_editions():
         for text in catalogue.of_set(edition.set).values():
             noted = text.digests[edition.name]
