@@ -133,32 +133,38 @@ def zeromq() -> Finding:
 
 
 def packages() -> Finding:
-    """Check that the required packages are recent enough and can be imported."""
-    from engine_cmd.installation import REQUIRED, dependency_problem, installed_version, package_of
+    """Check that the required packages can be imported."""
+    from engine_cmd.installation import REQUIRED, dependency_problem
 
     if (problem := dependency_problem()) is not None:
         return Finding(FAIL, *problem)
-    return Finding(OK, ", ".join(f"{package_of(one)} {installed_version(one)}" for one in REQUIRED))
+    return Finding(OK, ", ".join(f"{name} {_installed_version(name)}" for name in REQUIRED))
 
 
 def extras() -> Finding:
-    """Check the optional packages. A missing one is only listed; one that is too old gives a
-    warning."""
+    """List the optional packages that are missing."""
     from engine.extras import PACKAGES, install_command
-    from engine_cmd.installation import installed_version, is_too_old, package_of
 
-    requirements = dict.fromkeys(one for extra in PACKAGES.values() for one in extra)
-    if old := list(filter(is_too_old, requirements)):
-        found = ", ".join(f"{package_of(one)} {installed_version(one)}" for one in old)
-        return Finding(WARN, f"too old: {found}", install_command(*old))
     missing = [
         f"for {name}: {install_command(*lacking)}"
         for name, extra in PACKAGES.items()
-        if (lacking := [one for one in extra if installed_version(one) is None])
+        if (lacking := [one for one in extra if _installed_version(one) is None])
     ]
     if missing:
         return Finding(OK, f"optional, {'; '.join(missing)}")
     return Finding(OK, "all optional packages are installed")
+
+
+def _installed_version(requirement: str) -> str | None:
+    """Return the version of the package in a requirement such as `fsspec[http]>=2025.10`, or None
+    if it is not installed."""
+    import re
+    from importlib import metadata
+
+    try:
+        return metadata.version(re.split(r"[\[<>=]", requirement)[0])
+    except metadata.PackageNotFoundError:
+        return None
 
 
 # --- processes -----------------------------------------------------------------------------------

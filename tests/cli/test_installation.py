@@ -25,47 +25,28 @@ del sys.modules["zmq.backend.cython._zmq"], package._zmq, package.__path__[:]
 """
 
 
-def add_metadata(folder: Path, package: str, version: str) -> None:
-    """Make a package seem installed in this version, if the folder is first on the path."""
-    (folder / f"{package}-{version}.dist-info").mkdir()
-    text = f"Metadata-Version: 2.1\nName: {package}\nVersion: {version}\n"
-    (folder / f"{package}-{version}.dist-info/METADATA").write_text(text)
-
-
 @pytest.mark.parametrize(
-    ("version", "module", "text", "problem"),
+    ("module", "text", "reason"),
     [
-        ("24.0.1", "sitecustomize", WITHOUT_BACKEND, "pyzmq 24.0.1 is too old"),
-        ("99.0", "sitecustomize", WITHOUT_BACKEND, "pyzmq 99.0 has no zmq.backend.cython._zmq"),
-        ("27.1", "zmq", "import lost", "pyzmq cannot be imported (No module named 'lost')"),
+        ("sitecustomize", WITHOUT_BACKEND, "'zmq.backend.cython._zmq'"),
+        ("zmq", "import lost", "'lost'"),
     ],
-    ids=["old", "renamed", "broken"],
+    ids=["renamed", "broken"],
 )
 def test_doctor_and_job_name_an_unusable_pyzmq(
-    tmp_path: Path, version: str, module: str, text: str, problem: str
+    tmp_path: Path, module: str, text: str, reason: str
 ) -> None:
     (site := tmp_path / "site").mkdir()
-    add_metadata(site, "pyzmq", version)
     (site / f"{module}.py").write_text(text)
     (tmp_path / "in.txt").write_text("a b\n")
     options = {"cwd": tmp_path, "env": {**os.environ, "PYTHONPATH": str(site)}}
     ran = engine("doctor", "--json", **options)
     check = json.loads(ran.out)["checks"]["packages"]
     assert (ran.code, check["state"]) == (1, "FAIL")
-    assert check["found"].startswith(problem)
+    assert check["found"] == f"pyzmq cannot be imported (No module named {reason})"
     assert sys.executable in shlex.split(check["hint"])
     ran = engine(*JOB, **options)
     assert ran == (6, "", f"engine: {check['found']}; run: {check['hint']}\n")
-
-
-def test_doctor_compares_versions_with_the_bounds(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for package, version in (("msgpack", "1.0.3"), ("lupa", "1.14.1"), ("fsspec", "2025.10.0")):
-        add_metadata(tmp_path, package, version)
-    monkeypatch.syspath_prepend(tmp_path)
-    assert doctor.packages()[:2] == ("FAIL", "msgpack 1.0.3 is too old for engine")
-    assert doctor.extras()[:2] == ("WARN", "too old: lupa 1.14.1")
 
 
 def test_doctor_names_the_packages_of_a_missing_extra(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -75,9 +56,10 @@ def test_doctor_names_the_packages_of_a_missing_extra(monkeypatch: pytest.Monkey
     assert re.search(rf"for lua: [^;]*{re.escape(sys.executable)}[^;]* 'absent>=1'", found)
 
 
-def test_required_versions_are_those_of_the_project() -> None:
+def test_required_packages_are_those_of_the_project() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    assert [one for one in project["dependencies"] if ";" not in one] == [*installation.REQUIRED]
+    names = [one.partition(">")[0] for one in project["dependencies"] if ";" not in one]
+    assert names == [*installation.REQUIRED]
 
 
 def test_source_folder_without_kernels_is_no_bug(tmp_path: Path) -> None:
