@@ -15,7 +15,6 @@ import zipfile
 import zlib
 from collections import Counter
 from compression import zstd
-from functools import cache
 from importlib import import_module
 from itertools import pairwise
 from pathlib import Path
@@ -26,7 +25,6 @@ from support import CommandResult, import_or_skip
 
 from engine.mapreduce import Job, run, runners
 from engine.mapreduce.apps.wordcount import WordCount, words
-from engine.mapreduce.inputs.decoding import decompression
 from engine.mapreduce.transports import start_with_socket_pairs
 from engine.runtime.workers.process_copy import fork_copy
 from engine_cmd.main import main
@@ -261,12 +259,6 @@ def cut_small(patch: pytest.MonkeyPatch, rng: Random) -> None:
         EXPANSION_MIN=expansion,
         EXPANSION_MAX=expansion,
     )
-
-
-def use_zlib(patch: pytest.MonkeyPatch) -> None:
-    """Decode gzip as on a platform without ISA-L."""
-    patch.setitem(sys.modules, "isal.igzip_lib", None)
-    patch.setattr(decompression, "_find_decoder", cache(decompression._find_decoder.__wrapped__))
 
 
 # --- results in plain Python ---------------------------------------------------------------------

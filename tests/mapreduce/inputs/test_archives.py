@@ -284,7 +284,6 @@ PACKED = {
     "64.zip": lambda: zip_of(BOOKS, zip64=True),
     "tar.zip": lambda: zip_of([("books.tar", tar_of(BOOKS))]),
     "zip.gz": lambda: compress(zip_of(BOOKS), "gz"),
-    "zlib.tar.gz": lambda: compress(tar_of(BOOKS), "gz"),
 }
 
 
@@ -303,10 +302,8 @@ def members_or_error(name: str, data: bytes) -> list[tuple[str, bytes]] | None:
 
 
 @pytest.fixture(params=PACKED)
-def packed(request, monkeypatch) -> tuple[str, bytes]:
+def packed(request) -> tuple[str, bytes]:
     """Return the name and the data of an archive of `BOOKS`."""
-    if "zlib" in request.param:
-        corpora.use_zlib(monkeypatch)
     return f"books.{request.param}", PACKED[request.param]()
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 import support
-from mapreduce.corpora import parquet_of, run_inline, use_zlib, write
+from mapreduce.corpora import parquet_of, run_inline, write
 from mapreduce.input_jobs import records
 
 from engine.errors import JobFailed, UsageError
@@ -111,8 +111,7 @@ def test_changed_bytes_of_hadoops_blocks_never_crash_the_reader(pa, codec):
     assert refused >= 8
 
 
-def test_zlib_is_read_without_isal(monkeypatch):
-    use_zlib(monkeypatch)
+def test_zlib_is_read_without_a_suffix():
     assert records(write("no-suffix", zlib.compress(TEXT))) == ROSES
 
 

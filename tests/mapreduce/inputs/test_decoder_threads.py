@@ -102,6 +102,13 @@ def test_indexed_bzip2_decodes_if_it_is_installed(library: str, monkeypatch) -> 
     assert outcome("bzip2", PACKED["bzip2"]) == (TEXT, "")
 
 
+def test_release_without_the_private_class_is_not_used(library: str, monkeypatch) -> None:
+    if module := bzip2_blocks._find_library():
+        monkeypatch.delattr(module, "_IndexedBzip2FileParallel")
+        bzip2_blocks._find_library.cache_clear()
+    assert b"".join(pieces_of("bzip2", PACKED["bzip2"], 2)) == TEXT
+
+
 def test_threads_do_not_use_the_reader_that_keeps_the_gil(library: str, monkeypatch) -> None:
     if module := bzip2_blocks._find_library():
         monkeypatch.delattr(module, "IndexedBzip2FileRaw")

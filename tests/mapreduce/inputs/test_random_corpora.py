@@ -169,11 +169,9 @@ def with_newlines(text: str) -> str:
 
 @pytest.fixture
 def rng(request, seed, monkeypatch) -> Random:
-    """Return the generator of a case, which has chosen the cuts and the decoder of gzip."""
+    """Return the generator of a case, which has chosen the cuts."""
     rng = Random(request.node.name)
     corpora.cut_small(monkeypatch, rng)
-    if rng.random() < 0.3:
-        corpora.use_zlib(monkeypatch)
     return rng
 
 

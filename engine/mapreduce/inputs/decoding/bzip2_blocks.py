@@ -233,13 +233,14 @@ def _hold(pieces: Iterator[bytes]) -> list[bytes]:
 @cache
 def _find_library() -> Any:
     """Return the module `indexed_bzip2`, which decodes several times as fast as `bz2`, or None if
-    it cannot be used."""
+    it cannot be used, as on a Spark executor without it."""
     if not sys._is_gil_enabled():
         return None  # its import would enable the GIL, with a warning
     try:
-        return import_module("indexed_bzip2")
+        library = import_module("indexed_bzip2")
     except ImportError:
         return None
+    return library if hasattr(library, "_IndexedBzip2FileParallel") else None  # it is private
 
 
 def _decode_with_library(library: Any, stream: bytes, in_thread: bool) -> Iterator[bytes]:

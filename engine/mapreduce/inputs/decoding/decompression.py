@@ -1,4 +1,4 @@
-"""Decompression in pieces of a bounded size, with the fastest decoder that is installed."""
+"""Decompression in pieces of a bounded size."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator
 from functools import cache, partial
 from importlib import import_module
 from itertools import chain
-from types import ModuleType
 from typing import Protocol
 
 from engine.errors import UsageError
@@ -43,22 +42,6 @@ class Decompressor(Protocol):
     def decompress(self, data: bytes, max_length: int, /) -> bytes: ...
 
 
-class _ZlibDecoder:
-    """Adapter that gives `zlib.decompressobj` the interface of `bz2.BZ2Decompressor`. It is used if
-    the faster library ISA-L is not installed."""
-
-    def __init__(self, zlib: ModuleType, window: int) -> None:
-        self._decoder = zlib.decompressobj(window)
-        self.eof, self.needs_input, self.unused_data = False, True, b""
-
-    def decompress(self, data: bytes, max_length: int, /) -> bytes:
-        decoder = self._decoder
-        piece: bytes = decoder.decompress(decoder.unconsumed_tail + data, max_length)
-        self.eof, self.unused_data = decoder.eof, decoder.unused_data
-        self.needs_input = not decoder.unconsumed_tail
-        return piece
-
-
 @cache
 def _find_decoder(name: str) -> tuple[Callable[[], Decompressor], type[Exception]]:
     """Return a factory of decoders for the compression `name`, and the exception class that they
@@ -71,14 +54,8 @@ def _find_decoder(name: str) -> tuple[Callable[[], Decompressor], type[Exception
         # The decoder accepts windows of 128 MiB by default, but `zstd --long=31` writes 2 GiB.
         window = zstd.DecompressionParameter.window_log_max
         return partial(zstd.ZstdDecompressor, options={window: window.bounds()[1]}), zstd.ZstdError
-    is_gzip = name == "gzip"
-    try:
-        isal = import_module("isal.igzip_lib")
-    except ImportError:
-        zlib = import_module("zlib")
-        window_bits = 16 + zlib.MAX_WBITS if is_gzip else zlib.MAX_WBITS  # 16 selects gzip's header
-        return partial(_ZlibDecoder, zlib, window_bits), zlib.error
-    wrapper = isal.DECOMP_GZIP if is_gzip else isal.DECOMP_ZLIB
+    isal = import_module("isal.igzip_lib")
+    wrapper = isal.DECOMP_GZIP if name == "gzip" else isal.DECOMP_ZLIB
     return partial(isal.IgzipDecompressor, wrapper), isal.IsalError
 
 
