@@ -1,12 +1,12 @@
-"""The words of a PDF are those that a reader sees on its pages, or a warning says why not."""
+"""The words of a PDF are those that a reader sees on its pages, or the file is refused."""
 
 import shutil
 
 import pytest
-from mapreduce.text.sample_documents import extract, response
-from support import IN_CI, run
+from mapreduce.text.sample_documents import SKIPPING, extract
+from support import IN_CI, engine, run
 
-from engine.mapreduce.inputs.extraction.kinds import PartialText
+from engine.mapreduce.inputs.extraction.kinds import PartialText, Refusal
 from engine.mapreduce.inputs.extraction.pdf import pdf_text
 
 LETTER, MARK, BLANK = (500, 50, 0, 450, 600), (0, 150, 700, 350, 800), (250, 0, 0, 0, 0)
@@ -96,10 +96,6 @@ def document():
 
 def courier(text, x=100, y=700):
     return f"BT/C 10 Tf {x} {y} Td[({text})]TJ ET "
-
-
-def reason_of(result):
-    return result.reason if isinstance(result, PartialText) else ""
 
 
 # --- only what is on the page --------------------------------------------------------------------
@@ -287,7 +283,7 @@ def test_two_glyphs_of_sara_am_are_one_letter(document, circle, stroke):
     assert document.text(page) == "ทำงาน มา"
 
 
-# --- warnings ------------------------------------------------------------------------------------
+# --- wrong letters and scans ---------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -300,61 +296,77 @@ def test_two_glyphs_of_sara_am_are_one_letter(document, circle, stroke):
         ([*"กำร งำน มำก ภำษำ"], "Thai"),
     ],
 )
-def test_impossible_words_give_a_warning_that_names_the_script(document, glyphs, script):
-    assert reason_of(document.text(document.line(*glyphs))) == (
-        f"its {script} letters are partly missing or out of order; "
-        "convert it with OCR, or with pdftotext if that gives the right text"
-    )
+def test_impossible_words_are_refused_with_their_script(document, glyphs, script):
+    with pytest.raises(Refusal, match=f"{script} letters missing or out of order, and needs OCR"):
+        document.text(document.line(*glyphs))
 
 
-def test_font_without_unicode_gives_a_warning(document):
+def test_font_without_unicode_is_refused(document):
     unmapped = [(None, (500, 50, 0, 450, 500 + number)) for number in range(12)]
     page = "".join(document.line(*unmapped, y=700 - 12 * row) for row in range(50))
-    assert reason_of(document.text(courier("a title"), page)) == (
-        "fonts without Unicode give nonsense on 1 of 2 pages; it needs OCR"
-    )
+    with pytest.raises(Refusal, match="without Unicode on page 2, and needs OCR"):
+        document.text(courier("a title"), page)
 
 
-def test_font_with_wrong_unicode_gives_a_warning(document):
-    page = document.line(*"QKyQ⇤TX\\òQ⇤F¥D⇤/LzQ⇤+≤S⇤4X¨F⇤WK{QJ⇤JL±L")
-    assert "nonsense on its page" in reason_of(document.text(page))
+@pytest.mark.parametrize(
+    ("glyphs", "reason"),
+    [
+        ("QKyQ⇤TX\\òQ⇤F¥D⇤/LzQ⇤+≤S⇤4X¨F⇤WK{QJ⇤JL±L", "without Unicode on page 1"),
+        ("de\x1cne di\x1berent o\x1ece", "such as the ligature fi"),
+    ],
+)
+def test_font_with_wrong_unicode_is_refused(document, glyphs, reason):
+    with pytest.raises(Refusal, match=reason):
+        document.text(document.line(*glyphs))
 
 
-def test_formulas_without_unicode_give_no_warning(document):
-    symbols = [(None, (500, 50, 0, 450, 500 + number)) for number in range(4)]
+@pytest.mark.parametrize(
+    "formula",
+    [[(None, (500, 50, 0, 450, 500 + number)) for number in range(4)], "x\1y", "a \u0d4c b"],
+    ids=["no Unicode", "control code", "code of an Indic vowel"],
+)
+def test_formulas_with_wrong_symbols_are_not_refused(document, formula):
     page = "".join(
-        courier("it follows for getElementById that", y=y) + document.line(*symbols, x=320, y=y)
+        courier("it follows for getElementById that", y=y) + document.line(*formula, x=320, y=y)
         for y in range(700, 400, -12)
     )
-    assert not reason_of(document.text(page, document.line(*symbols * 3)))
+    assert document.text(page, document.line(*formula)).count("follows") == 25
 
 
-def test_ligatures_without_unicode_give_a_warning(document):
-    page = document.line(*"de\x1cne di\x1berent o\x1ece")
-    assert "such as the ligature fi" in reason_of(document.text(page))
+def scan(is_turned=False):
+    """Return the content of a page that is a bitmap of 30 lines of upright strokes."""
+    rows = ["ff" * 4 + ("db" if row % 8 < 3 else "ff") * 30 + "ff" * 4 for row in range(240)]
+    matrix = "0 800 600 0 0 0" if is_turned else "600 0 0 800 0 0"
+    return f"q {matrix} cm BI/W 304/H 240/BPC 1/CS/G/F/AHx ID {''.join(rows)}> EI Q "
 
 
-def test_scanned_pages_between_others_give_a_warning(document):
-    scans = [PICTURE, PICTURE + courier("Copy 1"), PICTURE + courier("Copy 2")]
-    assert reason_of(document.text(courier("a preface"), "", *scans)) == (
-        "3 of 5 pages are pictures; if they are scanned, they need OCR"
-    )
+def test_pictures_without_any_text_are_refused_but_blank_pages_are_empty(document):
+    with pytest.raises(Refusal, match="only pictures, and needs OCR"):
+        document.text("", PICTURE)
+    assert document.text("", "100 100 50 50 re f") == ""
 
 
-def test_cover_and_slides_with_backgrounds_give_no_warning(document):
-    slides = [PICTURE + courier(title) for title in ("aims", "results", "thanks")]
-    assert document.text(PICTURE, *slides, "", "") == "aims\n\nresults\n\nthanks"
+@pytest.mark.parametrize(
+    "pages",
+    [[scan()], [scan(is_turned=True)], [scan() + courier(f"Copy {number}") for number in "12"]],
+    ids=["upright", "turned", "stamped"],
+)
+def test_scanned_pages_among_others_make_the_text_partial(document, pages):
+    result = document.text(*[courier("a preface")] * 9, *pages)
+    assert isinstance(result, PartialText)
+    assert result.reason == "a picture of text on page 10, and needs OCR"
+
+
+def test_covers_plates_and_slides_are_not_taken_for_scans(document):
+    slides = [scan() + courier(title) for title in ("aims", "results")]
+    assert document.text(scan(), PICTURE, *slides, PICTURE, "", scan()) == "aims\n\nresults"
 
 
 @pytest.mark.processes
-def test_job_counts_a_doubtful_text_and_names_its_document(document, tmp_path, monkeypatch):
+def test_job_reads_a_partly_scanned_file_only_on_request(document, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    data = document.pdf(document.line(*"םולש"), PICTURE, PICTURE)
-    crawl = response("https://example.org/b", data, media_type="application/pdf")
-    summary, texts = extract({"a.pdf": data, "crawl.warc": crawl})
-    assert texts == {"a.pdf": "שלום", "https://example.org/b": "שלום"}
-    (warning,) = summary.warnings
-    assert warning.startswith("the text of 2 documents may be wrong or incomplete: ")
-    reason = "(2 of 3 pages are pictures; if they are scanned, they need OCR)"
-    assert f"a.pdf {reason}" in warning
-    assert "https://example.org/b in " in warning
+    files = {"a.pdf": document.pdf(courier("word"), scan())}
+    assert extract(files, **SKIPPING)[1] == {"a.pdf": "word"}
+    ran = engine("count", "in")
+    assert ran.code == 2
+    assert "a.pdf is a picture of text on page 2, and needs OCR" in ran.err

@@ -18,8 +18,9 @@ from engine.mapreduce.inputs.extraction.kinds import PartialText, Refusal
 from engine.mapreduce.inputs.extraction.pdf_accents import place_accents
 from engine.mapreduce.inputs.extraction.pdf_characters import Characters
 from engine.mapreduce.inputs.extraction.pdf_clusters import page_clusters
-from engine.mapreduce.inputs.extraction.pdf_doubts import PageText, doubts, is_garbled, is_picture
+from engine.mapreduce.inputs.extraction.pdf_faults import PageText, check_letters, is_garbled
 from engine.mapreduce.inputs.extraction.pdf_lines import lines_text
+from engine.mapreduce.inputs.extraction.pdf_scans import first_scan, has_picture
 from engine.mapreduce.inputs.extraction.pdf_scripts import LOST, complex_script, with_plain_letters
 
 _presentation_form = re.compile("[\ufb00-\ufdff\ufe70-\ufefc]")
@@ -32,8 +33,8 @@ _last_hyphen = re.compile(r"[-\xad](?<=[^\s\d-].)\n(?=\w)")
 
 
 def pdf_text(data: bytes, option: str) -> str | PartialText:
-    """Return the text of all pages of a PDF file, as a `PartialText` if it seems wrong or
-    incomplete. Raises Refusal if the file is encrypted or damaged."""
+    """Return the text of all pages of a PDF file, as a `PartialText` if some are scanned. Raises
+    Refusal if the file is encrypted, damaged or only a scan, or if its letters are wrong."""
     try:
         document = pypdfium2.PdfDocument(data)
     except pypdfium2.PdfiumError as error:
@@ -42,10 +43,15 @@ def pdf_text(data: bytes, option: str) -> str | PartialText:
         raise Refusal("encrypted" if is_encrypted else "damaged or incomplete") from error
     with closing(document):
         pages = [_read_page(page) for page in document]
-    text = "\n\n".join(page.text for page in pages if page.text).replace(LOST, "")
+        check_letters(pages)
+        texts = [page.text for page in pages]
+        if not any(texts) and any(map(has_picture, document)):
+            raise Refusal("only pictures, and needs OCR")
+        scan = first_scan(document, texts)
+    text = "\n\n".join(filter(None, texts)).replace(LOST, "")
     text = _presentation_form.sub(lambda found: normalize("NFKC", found[0]).strip(), text)
     text = join_divided_words(text)
-    return PartialText(text, reason) if text and (reason := doubts(pages)) else text
+    return PartialText(text, f"a picture of text on page {scan}, and needs OCR") if scan else text
 
 
 def _read_page(page: pypdfium2.PdfPage) -> PageText:
@@ -62,7 +68,7 @@ def _read_page(page: pypdfium2.PdfPage) -> PageText:
             text = _with_line_hyphens("".join(characters.texts))
         text = _not_text.sub("", text).replace("\r\n", "\n").strip()
         text = text.encode("utf-16", "surrogatepass").decode("utf-16", "ignore")  # joins pairs
-        return PageText(text, garbled, is_picture(page, text))
+        return PageText(text, garbled)
 
 
 def _with_line_hyphens(text: str) -> str:

@@ -31,6 +31,9 @@ _NEVER_FIRST = "\u0629\u05da\u05dd\u05df\u05e3\u05e5"
 """Letters that cannot begin a word: the Arabic teh marbuta, and the final forms of Hebrew. A word
 that starts with one was probably reversed."""
 _FAULTS_MIN, _LETTERS_PER_FAULT = 2, 200
+_SCRIPT_SHARE_MIN = 0.1
+"""A script with a smaller share of the text is not checked, because Word gives the symbols of
+formulas the codes of Syriac and Indic letters."""
 
 
 def with_plain_letters(text: str) -> str:
@@ -58,6 +61,7 @@ def misspelled_scripts(text: str) -> list[str]:
         script
         for script, count in faults.items()
         if count >= max(_FAULTS_MIN, letters[script] / _LETTERS_PER_FAULT)
+        and letters[script] >= _SCRIPT_SHARE_MIN * len(text)
     )
 
 
