@@ -15,7 +15,30 @@ for package in ("resiliparse", "fastwarc", "pypdfium2", "pysubs2", "pyromark"):
     import_or_skip(package, "text")
 
 SKIPPING = {"input-skip-unreadable": "yes"}
-WORD_SPACE = 'xmlns:w="http://schemas.openxmlformats.org/wordprocessingml/2006/main"'
+OFFICE_OPEN = "http://schemas.openxmlformats.org"
+OFFICE_SPACES = f"""
+    xmlns:w="{OFFICE_OPEN}/wordprocessingml/2006/main"
+    xmlns:p="{OFFICE_OPEN}/presentationml/2006/main"
+    xmlns:a="{OFFICE_OPEN}/drawingml/2006/main"
+    xmlns:c="{OFFICE_OPEN}/drawingml/2006/chart"
+    xmlns:dgm="{OFFICE_OPEN}/drawingml/2006/diagram"
+    xmlns:m="{OFFICE_OPEN}/officeDocument/2006/math"
+    xmlns:r="{OFFICE_OPEN}/officeDocument/2006/relationships"
+    xmlns:mc="{OFFICE_OPEN}/markup-compatibility/2006"
+    xmlns:o="urn:schemas-microsoft-com:office:office"
+    xmlns:v="urn:schemas-microsoft-com:vml"
+"""
+ODF_SPACES = " ".join(
+    f'xmlns:{prefix}="urn:oasis:names:tc:opendocument:xmlns:{name}:1.0"'
+    for prefix, name in {
+        **{name: name for name in ("office", "text", "chart", "table")},
+        "t": "text",
+        "s": "style",
+        "draw": "drawing",
+        "svg": "svg-compatible",
+        "n": "datastyle",
+    }.items()
+)
 
 
 def write(files):
@@ -45,10 +68,18 @@ def zipped(members):
     return data.getvalue()
 
 
+def relations(targets):
+    """Return the XML of relationships. Each key of `targets` is an ID and also a type."""
+    entry = '<Relationship Id="{0}" Type="t/{0}" Target="{1}"/>'
+    return f"<x>{''.join(entry.format(*pair) for pair in targets.items())}</x>"
+
+
 def docx(body, prolog="", **parts):
-    document = f"{prolog}<w:document {WORD_SPACE}><w:body>{body}</w:body></w:document>"
-    others = {f"word/{name}.xml": f"<w:x {WORD_SPACE}>{xml}</w:x>" for name, xml in parts.items()}
-    return zipped({"word/document.xml": document, "[Content_Types].xml": "<Types/>", **others})
+    """Return a Word document. The `parts` are named after the types of their relationships."""
+    document = f"{prolog}<w:document {OFFICE_SPACES}><w:body>{body}</w:body></w:document>"
+    members = {f"word/{n}2.xml": f"<w:x {OFFICE_SPACES}>{xml}</w:x>" for n, xml in parts.items()}
+    members["word/_rels/document.xml.rels"] = relations({name: f"{name}2.xml" for name in parts})
+    return zipped({"word/document.xml": document, "[Content_Types].xml": "<Types/>", **members})
 
 
 def pptx(*slides, prolog="", **parts):
@@ -58,11 +89,7 @@ def pptx(*slides, prolog="", **parts):
     """
 
     def part(xml):
-        return f'{prolog}<p:x xmlns:p="p" xmlns:a="a" xmlns:r="r">{xml}</p:x>'
-
-    def relations(targets):
-        entry = '<Relationship Id="{0}" Type="t/{0}" Target="{1}"/>'
-        return f"<x>{''.join(entry.format(*pair) for pair in targets.items())}</x>"
+        return f"{prolog}<p:presentation {OFFICE_SPACES}>{xml}</p:presentation>"
 
     names = [f"slide{number}" for number in range(len(slides), 0, -1)]
     order = "".join(f'<p:sldId id="1" r:id="{name}"/>' for name in names)
@@ -77,7 +104,7 @@ def pptx(*slides, prolog="", **parts):
 
 
 def odt(body, manifest="<manifest/>"):
-    content = f'<office:document xmlns:office="o" xmlns:text="t">{body}</office:document>'
+    content = f"<office:document {ODF_SPACES}>{body}</office:document>"
     kind = "application/vnd.oasis.opendocument.text"
     return zipped({"mimetype": kind, "content.xml": content, "META-INF/manifest.xml": manifest})
 

@@ -123,8 +123,8 @@ def test_docx_joins_runs_and_leaves_out_what_is_not_shown():
         <w:r><w:t>believ</w:t><w:softHyphen/><w:t>able</w:t><w:tab/><w:t>x</w:t></w:r>
         <w:del><w:r><w:delText>deleted</w:delText></w:r></w:del><w:r><w:noBreakHyphen/></w:r>
         <w:r><w:instrText>HYPERLINK</w:instrText><w:t>ray</w:t><w:br/><w:t>line</w:t></w:r></w:p>
-        <w:p><w:Choice><w:p><w:t>box</w:t></w:p></w:Choice><w:Fallback><w:t>box</w:t></w:Fallback>
-        </w:p>"""
+        <w:p><mc:Choice><w:p><w:t>box</w:t></w:p></mc:Choice>
+        <mc:Fallback><w:t>box</w:t></mc:Fallback></w:p>"""
     data = docx(body, footnotes="<w:p><w:t>note</w:t></w:p>", header1="<w:t>header</w:t>")
     check(".docx", [(data, "unbelievable x-ray\nline\n\nbox\n\nnote")])
 

@@ -1,4 +1,4 @@
-"""XML, HTML, docx, odt and EPUB give the words that a reader sees, or a warning."""
+"""XML, HTML, docx, odt and EPUB give the words that a reader sees, or are refused."""
 
 import os
 import re
@@ -6,14 +6,25 @@ from base64 import encodebytes
 from pathlib import Path
 
 import pytest
-from mapreduce.text.sample_documents import WORD_SPACE, epub, extract, odt, one_of_each, zipped
+from mapreduce.text.sample_documents import (
+    ODF_SPACES,
+    OFFICE_SPACES,
+    SKIPPING,
+    docx,
+    epub,
+    extract,
+    odt,
+    one_of_each,
+    relations,
+    zipped,
+)
 
 from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.extraction import embedded, kinds, xml_walker
 from engine.mapreduce.inputs.extraction import zipped as packages
 from engine.mapreduce.inputs.extraction.docx import docx_text
 from engine.mapreduce.inputs.extraction.epub import epub_text
-from engine.mapreduce.inputs.extraction.kinds import PartialText
+from engine.mapreduce.inputs.extraction.kinds import PartialText, Refusal
 from engine.mapreduce.inputs.extraction.odt import odt_text
 from engine.mapreduce.inputs.extraction.web_pages import html_text, page_text
 from engine.mapreduce.inputs.extraction.xml_text import stream_text, xml_file_text, xml_text
@@ -145,10 +156,17 @@ def test_epub_reads_each_type_of_page(media_type, content):
     assert epub_text(book_with(media_type, content), "") == "une précision\nfine"
 
 
-def test_epub_warns_of_a_chapter_that_it_cannot_read():
-    warning = "its part book/a is in an unsupported format"
-    assert epub_text(book_with("application/pdf", ""), "") == PartialText("", warning)
+def test_epub_with_a_chapter_that_it_cannot_read_is_partial():
+    reason = "partly unreadable, since its part book/a is in an unsupported format"
+    assert epub_text(book_with("application/pdf", ""), "") == PartialText("", reason)
     assert epub_text(book_with("image/png", ""), "") == ""
+
+
+def test_epub_reads_the_fallback_of_a_chapter():
+    items = '<item id="a" href="a" media-type="application/pdf" fallback="b"/><itemref idref="a"/>'
+    items += '<item id="b" href="b" media-type="application/xhtml+xml"/>'
+    book = epub([], {"book/a.opf": f"<package>{items}</package>", "book/b": "<p>b"})
+    assert epub_text(book, "") == "b"
 
 
 # --- docx ----------------------------------------------------------------------------------------
@@ -179,15 +197,16 @@ def style(name, kind="r"):
 
 def word_document(body, parts=(), links=()):
     """Return a docx file. The name of a part below `word/`, or a link, is also its ID."""
-    parts = {"styles.xml": f"<w:styles>{STYLES}</w:styles>", **dict(parts)}
+    parts = {"styles.xml": f"<w:styles {OFFICE_SPACES}>{STYLES}</w:styles>", **dict(parts)}
     relation = '<Relationship Id="{0}" Target="{0}" Type="a/{1}" TargetMode="{2}"/>'
-    relations = [relation.format(name, name.partition(".")[0], "Internal") for name in parts]
-    relations += [relation.format(link, "link", "External") for link in links]
+    entries = [relation.format(name, name.partition(".")[0], "Internal") for name in parts]
+    entries += [relation.format(link, "link", "External") for link in links]
     members = {
-        "document.xml": f"<w:document {WORD_SPACE}><w:body>{body}</w:body></w:document>",
-        "_rels/document.xml.rels": f"<Relationships>{''.join(relations)}</Relationships>",
+        "document.xml": f"<w:document {OFFICE_SPACES}><w:body>{body}</w:body></w:document>",
+        "_rels/document.xml.rels": f"<Relationships>{''.join(entries)}</Relationships>",
     }
     files = {f"word/{name}": data for name, data in (members | parts).items()}
+    files["_rels/.rels"] = relations({"officeDocument": "/Word/Document.xml"})
     return zipped({"[Content_Types].xml": "<Types/>", **files})
 
 
@@ -211,6 +230,12 @@ DOCX = [
     (paragraph(run("light"), run("1", SUPERSCRIPT), run("2", style("Mark"))), "light 12"),
     (paragraph(run("M"), run("m", SUPERSCRIPT), run("e", SUPERSCRIPT)), "Mme"),
     (paragraph(run("an"), run("x", before=CUSTOM_MARK), run("end")), "an x end"),
+    (paragraph(run("a"), "<m:oMath><m:r><m:t>x</m:t></m:r></m:oMath>", run("b")), "a b"),
+    (paragraph(run("a"), run("b", before='<w:sym w:font="Symbol" w:char="F0AE"/>')), "a b"),
+    (paragraph(run("m", before='<w:sym w:font="Symbol" w:char="F06D"/>')), "μm"),
+    (paragraph(run("a"), run("b", before='<w:sym w:font="Wingdings" w:char="F06D"/>')), "a b"),
+    (paragraph(run("a"), run("b", before="<w:object/>")), "a b"),
+    (paragraph('<w:r><w:pict><v:textpath string="Art"/></w:pict></w:r>'), "Art"),
 ]
 
 
@@ -219,15 +244,24 @@ def test_docx_gives_the_visible_words(body, text):
     assert docx_text(word_document(body), "") == text
 
 
+def test_docx_may_be_strict_and_have_any_prefix():
+    space = "http://purl.oclc.org/ooxml/wordprocessingml/main"
+    xml = f'<document xmlns="{space}" xmlns:w="other"><p><t>a</t><w:t>x</w:t></p></document>'
+    assert docx_text(zipped({"word/document.xml": xml}), "") == "a"
+    with pytest.raises(Refusal, match="unknown version"):
+        docx_text(zipped({"word/document.xml": xml.replace("purl", "other")}), "")
+
+
 def test_docx_leaves_out_the_note_of_a_hidden_reference():
     body = paragraph(run("a"), run("", VANISH, '<w:footnoteReference w:id="1"/>'))
     notes = "".join(f'<w:footnote w:id="{n}">{paragraph(run(n))}</w:footnote>' for n in "12")
-    assert docx_text(word_document(body, {"footnotes.xml": f"<x>{notes}</x>"}), "") == "a\n\n2"
+    assert docx_text(docx(body, footnotes=notes), "") == "a\n\n2"
 
 
 INNER = word_document(paragraph(run("café")))
-DIAGRAM = "<d><p><r><t>café</t></r></p></d>"
-CHART = "<c><strCache><v>café</v></strCache><numCache><v>1</v></numCache></c>"
+DIAGRAM = f"<dgm:x {OFFICE_SPACES}><a:p><a:r><a:t>café</a:t></a:r></a:p></dgm:x>"
+CHART = f"""<c:x {OFFICE_SPACES}><c:strCache><c:v>café</c:v></c:strCache>
+    <c:numCache><c:v>1</c:v></c:numCache><c:externalData r:id="workbook"/></c:x>"""
 MHT = "MIME-Version: 1.0\nContent-Type: text/html\nContent-Transfer-Encoding: base64\n\nY2Fmw6k="
 PARTS = {
     "a.mht": (chunk, MHT),
@@ -257,7 +291,7 @@ def test_docx_has_the_text_of_an_embedded_presentation():
 
 @pytest.mark.parametrize(("baseline", "text"), [(30000, "H 2"), (0, "H2"), (-25000, "H2")])
 def test_drawing_separates_a_superscript_number(baseline, text):
-    drawing = f'<d><p><r><t>H</t></r><r><rPr baseline="{baseline}"/><t>2</t></r></p></d>'
+    drawing = DIAGRAM.replace("café", f'H</a:t></a:r><a:r><a:rPr baseline="{baseline}"/><a:t>2')
     assert docx_text(word_document('<c:chart r:id="a.xml"/>', {"a.xml": drawing}), "") == text
 
 
@@ -267,37 +301,41 @@ def test_drawing_separates_a_superscript_number(baseline, text):
         ("a.rtf", r"{\rtf1 a}", "in an unsupported format"),
         ("a.bin", b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1" + bytes(100), "in an unsupported format"),
         ("a.docx", INNER[:-30], "damaged (File is not a zip file)"),
-        ("document.xml", f'<?xml version="1.0"?><a>{chunk("document.xml")}</a>', "in an unsup"),
+        (
+            "document.xml",
+            f'<?xml version="1.0"?><w:x {OFFICE_SPACES}>{chunk("document.xml")}</w:x>',
+            "in an unsup",
+        ),
     ],
 )
-def test_docx_warns_of_a_part_that_it_cannot_read(name, content, reason):
-    text, warning = docx_text(word_document(chunk(name), {name: content}), "")
+def test_docx_with_a_part_that_it_cannot_read_is_partial(name, content, reason):
+    text, found = docx_text(word_document(chunk(name), {name: content}), "")
     assert text == ""
-    assert warning.startswith(f"its part word/{name} is {reason}")
+    assert found.startswith(f"partly unreadable, since its part word/{name} is {reason}")
 
 
 @pytest.mark.parametrize("name", ["styles.xml", "_rels/document.xml.rels"])
-def test_docx_with_a_damaged_helper_part_is_read_with_a_warning(name):
-    text, warning = docx_text(word_document(paragraph(run("a")), {name: "<"}), "")
+def test_docx_with_a_damaged_helper_part_is_partial(name):
+    text, found = docx_text(word_document(paragraph(run("a")), {name: "<"}), "")
     assert text == "a"
-    assert re.search(r"is (damaged|not well-formed)", warning)
+    assert re.search(r"is (damaged|not well-formed)", found)
 
 
 def test_docx_needs_no_package_for_its_own_text(monkeypatch):
     monkeypatch.setattr(kinds, "missing_package", lambda kind: "resiliparse")
     data = word_document(paragraph(run("a")) + chunk("a.html"), {"a.html": "<p>b"})
-    text, warning = docx_text(data, "")
+    text, found = docx_text(data, "")
     assert text == "a"
-    assert "is HTML, which needs the package resiliparse" in warning
+    assert "is HTML, which needs the package resiliparse" in found
 
 
 def test_embedded_documents_have_a_limit_of_nesting():
     data = word_document(paragraph(run("a")))
     for _ in range(embedded.NESTING_MAX + 1):
         data = word_document(paragraph(run("a")) + chunk("a.docx"), {"a.docx": data})
-    text, warning = docx_text(data, "")
+    text, found = docx_text(data, "")
     assert text.split() == ["a"] * (embedded.NESTING_MAX + 1)
-    assert warning.endswith("documents inside each other")
+    assert found.endswith("documents inside each other")
 
 
 @pytest.mark.parametrize("is_repeated", [False, True])
@@ -306,9 +344,9 @@ def test_embedded_documents_share_the_limit_of_size(is_repeated, monkeypatch):
     inner = word_document(paragraph(run("a" * 100_000)))
     names = ["a.docx"] * 9 if is_repeated else [f"{number}.docx" for number in range(9)]
     data = word_document("".join(map(chunk, names)), dict.fromkeys(names, inner))
-    text, warning = docx_text(data, "")
+    text, found = docx_text(data, "")
     assert len(text.split()) == 3
-    assert "when it is unpacked" in warning
+    assert "when it is unpacked" in found
 
 
 def test_job_names_a_document_whose_linked_part_is_not_opened(tmp_path, monkeypatch):
@@ -319,12 +357,12 @@ def test_job_names_a_document_whose_linked_part_is_not_opened(tmp_path, monkeypa
         "a.docx": word_document(paragraph(run("a")) + formula + chunk(pipe), links=[pipe]),
         "b.odt": odt(f'<text:p>b<draw:object href="{pipe}"/></text:p>'),
     }
-    summary, texts = extract(files)
+    summary, texts = extract(files, **SKIPPING)
     assert texts == {"a.docx": "a", "b.odt": "b"}
     (warning,) = summary.warnings
     assert "is a link to another file)" in warning
-    assert "a.docx (its part " in warning
-    assert "b.odt (its part " in warning
+    assert "a.docx (partly unreadable, since its part " in warning
+    assert "b.odt (partly unreadable, since its part " in warning
 
 
 # --- odt -----------------------------------------------------------------------------------------
@@ -340,15 +378,18 @@ ODT = {
     '<t:p t:style-name="Hidden">x<t:span t:style-name="Shown">a</t:span>x</t:p>': "a",
     '<t:p t:style-name="Hidden"><t:note><t:p>x</t:p></t:note></t:p><t:p>a</t:p>': "a",
     '<t:p t:style-name="Child">a</t:p>': "a",
-    '<t:section t:display="none"><t:p>x</t:p></t:section><t:section>a</t:section>': "a",
-    '<t:section t:display="condition" t:is-hidden="true">x</t:section>a': "a",
+    '<t:section t:display="none"><t:p>x</t:p></t:section><t:section><t:p>a</t:p></t:section>': "a",
+    '<t:section t:display="condition" t:is-hidden="true"><t:p>x</t:p></t:section><t:p>a</t:p>': "a",
+    "<t:p><t:title>a</t:title><svg:title>x</svg:title></t:p>": "a",
+    "<n:text>x</n:text><t:index-title-template>x</t:index-title-template><t:p>a</t:p>": "a",
+    '<t:p>a<draw:frame t:anchor-type="as-char"/>b<draw:frame t:anchor-type="char"/>c</t:p>': "a bc",
     '<t:p>x<t:hidden-paragraph t:is-hidden="true"/>x</t:p><t:p>a<t:hidden-paragraph/></t:p>': "a",
     '<t:hidden-text t:is-hidden="true">x</t:hidden-text><t:hidden-text>a</t:hidden-text>': "a",
     'light<t:span t:style-name="Up">1</t:span> 1<t:span t:style-name="Up">st</t:span>': (
         "light 1 1st"
     ),
     'H<t:span t:style-name="Down">2</t:span>O': "H2O",
-    '<t:p>a<d:object x:href="./Chart"/>b<d:object x:href="./Formula"/></t:p>': "a\n\nTitle\n\nb",
+    '<t:p>a<draw:object href="./Chart"/>b<draw:object href="Math"/></t:p>': "a\n\nTitle\n\nb",
 }
 
 
@@ -360,11 +401,13 @@ def test_odt_gives_the_visible_words(body):
     automatic += odt_style("Shown", "text", 't:display="true"')
     automatic += odt_style("Up", "text", 's:text-position="33% 58%"')
     automatic += odt_style("Down", "text", 's:text-position="-33% 58%"')
+    paragraphs = body if "<t:p" in body else f"<t:p>{body}</t:p>"
     members = {
-        "styles.xml": f"<styles>{named}</styles>",
-        "content.xml": f"<content>{automatic}{body}</content>",
-        "Chart/content.xml": "<chart><title><p>Title</p></title><table><p>1</p></table></chart>",
-        "Formula/content.xml": "<math><mi>x</mi></math>",
+        "styles.xml": f"<office:x {ODF_SPACES}>{named}</office:x>",
+        "content.xml": f"<office:x {ODF_SPACES}>{automatic}{paragraphs}</office:x>",
+        "Chart/content.xml": f"""<chart:chart {ODF_SPACES}><chart:title><t:p>Title</t:p>
+            </chart:title><table:table><t:p>1</t:p></table:table></chart:chart>""",
+        "Math/content.xml": '<math xmlns="http://www.w3.org/1998/Math/MathML"><mi>x</mi></math>',
     }
     assert odt_text(zipped(members), "") == ODT[body]
 

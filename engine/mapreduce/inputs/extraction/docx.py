@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from string import ascii_letters
 
 from engine.mapreduce.inputs.extraction.embedded import Embedded
 from engine.mapreduce.inputs.extraction.kinds import PartialText
@@ -19,32 +20,37 @@ from engine.mapreduce.inputs.extraction.xml_walker import (
 from engine.mapreduce.inputs.extraction.zipped import Package, targets
 
 _WORD = Vocabulary(
-    names("p"),
+    names("w:p a:p"),
     # A text box has a second form as a fallback, and a changed format has its earlier one.
-    names("del moveFrom Fallback rt tabs rPrChange pPrChange"),
-    {"tab": " ", "ptab": " ", "br": "\n", "cr": "\n", "noBreakHyphen": "-"},
-    with_text=names("t"),
+    names("w:del w:moveFrom mc:Fallback w:rt w:tabs w:rPrChange w:pPrChange"),
+    {"w:tab": " ", "w:ptab": " ", "w:br": "\n", "a:br": "\n", "w:cr": "\n", "w:noBreakHyphen": "-"}
+    | dict.fromkeys(("m:oMath", "w:object", "wp:inline"), GAP),
+    with_text=names("w:t a:t"),
+    is_office=True,
 )
-_FORMATS = names("vanish vertAlign framePr")
+_FORMATS = names("w:vanish w:vertAlign w:framePr")
 """Elements that make text hidden, superscript or a drop cap."""
-_DRAWINGS = {"relIds": "dm", "chart": "id"}
+_DRAWINGS = {"dgm:relIds": "dm", "c:chart": "id", "cx:chart": "id"}
 """The XML elements that insert a diagram or a chart, each with the attribute that refers to the
 file with its content."""
-_DOCUMENTS = names("altChunk subDoc OLEObject objectEmbed objectLink")
-_WITHOUT_WORDS = ("Equation.", "PBrush", "Paint.")
-"""Prefixes of the `ProgID` of embedded objects that are skipped, because they are formulas or
-pictures."""
-_NOTES = ("word/footnotes.xml", "word/endnotes.xml")
+_DOCUMENTS = names("w:altChunk w:subDoc o:OLEObject w:objectEmbed w:objectLink")
+_SYMBOL_LETTERS = {
+    f"{ord(latin):X}": greek
+    for latin, greek in zip(
+        ascii_letters, "αβχδεφγηιϕκλμνοπθρστυϖωξψζΑΒΧΔΕΦΓΗΙϑΚΛΜΝΟΠΘΡΣΤΥςΩΞΨΖ", strict=True
+    )
+}
+"""The letters of the font Symbol, by their hexadecimal codes."""
 _OFF = ("0", "false", "off")
 
 
 def _is_on(name: str, attributes: dict[str, str]) -> bool:
     """Return whether a `vanish`, `vertAlign` or `framePr` element makes text hidden, superscript or
     a drop cap. With other attributes, the same element switches that format off."""
-    if name == "framePr":
+    if name == "w:framePr":
         return attribute(attributes, "dropCap") in ("drop", "margin")
     value = attribute(attributes, "val")
-    return value == "superscript" if name == "vertAlign" else value not in _OFF
+    return value == "superscript" if name == "w:vertAlign" else value not in _OFF
 
 
 class _StyleReader(Walker):
@@ -52,18 +58,20 @@ class _StyleReader(Walker):
     its paragraphs."""
 
     def __init__(self) -> None:
-        super().__init__(_WORD._replace(skipped=_WORD.skipped | {"docDefaults", "latentStyles"}))
+        super().__init__(
+            _WORD._replace(skipped=_WORD.skipped | {"w:docDefaults", "w:latentStyles"})
+        )
         self.styles, self.default = Styles(), ""
         self._name, self._formats = "", dict[str, bool]()
 
     def enter(self, name: str, attributes: dict[str, str]) -> str | None:
-        if name == "style":
+        if name == "w:style":
             self._name, self._formats = attribute(attributes, "styleId"), {}
             self.styles.define(self._name, "", self._formats)
             is_default = attribute(attributes, "default", "0") not in _OFF
             if is_default and attribute(attributes, "type") == "paragraph":
                 self.default = self._name
-        elif name == "basedOn":
+        elif name == "w:basedOn":
             self.styles.define(self._name, attribute(attributes, "val"), self._formats)
         elif name in _FORMATS:
             self._formats[name] = _is_on(name, attributes)
@@ -78,18 +86,23 @@ class _Document:
         self.package, self.embedded = package, embedded
         self.hidden_notes: set[tuple[str, str]] = set()
         """The footnotes and endnotes that are left out because their reference is in hidden text,
-        as ("footnote" or "endnote", ID)."""
-        self.parts = [main, *(name for name in _NOTES if name in package.names)]
-        self.relations: dict[str, dict[str, dict[str, str]]] = {part: {} for part in self.parts}
-        for part in self.parts:
-            with embedded.optional(f"{part}.rels"):
-                self.relations[part] = package.relations(part)
+        as ("w:footnote" or "w:endnote", ID)."""
+        self.relations = {main: self._read_relations(main)}
+        """The relationships of each file with text, in the order of reading."""
+        for kind in ("footnotes", "endnotes"):
+            for part in targets(self.relations[main], kind):
+                self.relations[part] = self._read_relations(part)
         reader = _StyleReader()
-        styles = next(iter(targets(self.relations[main], "styles")), "word/styles.xml")
-        if styles in package.names:
-            with embedded.optional(styles):
-                reader.read(package.pieces(styles))
+        for styles in targets(self.relations[main], "styles"):
+            if styles in package.names:
+                with embedded.optional(styles):
+                    reader.read(package.pieces(styles))
         self.styles, self.default_style = reader.styles, reader.default
+
+    def _read_relations(self, part: str) -> dict[str, dict[str, str]]:
+        with self.embedded.optional(f"{part}.rels"):
+            return self.package.relations(part)
+        return {}
 
 
 class _Paragraph:
@@ -100,17 +113,17 @@ class _Paragraph:
         self.by_style = by_style
         self.by_run_style: dict[str, bool] = {}
         self.of_run: dict[str, bool] = {}
-        self.is_drop_cap = by_style.get("framePr", False)
+        self.is_drop_cap = by_style.get("w:framePr", False)
 
     def is_hidden(self) -> bool:
         """Return whether the current run of text is hidden. If both the paragraph's style and the
         run's style set `vanish`, they cancel each other."""
-        by_styles = self.by_style.get("vanish", False) != self.by_run_style.get("vanish", False)
-        return self.of_run.get("vanish", by_styles)
+        by_styles = self.by_style.get("w:vanish", False) != self.by_run_style.get("w:vanish", False)
+        return self.of_run.get("w:vanish", by_styles)
 
     def is_raised(self) -> bool:
         """Return whether the run is superscript."""
-        return self.of_run.get("vertAlign", self.by_run_style.get("vertAlign", False))
+        return self.of_run.get("w:vertAlign", self.by_run_style.get("w:vertAlign", False))
 
 
 class _PartWalker(Walker):
@@ -127,29 +140,29 @@ class _PartWalker(Walker):
 
     def enter(self, name: str, attributes: dict[str, str]) -> str | None:
         paragraph, parent = self._paragraphs[-1], self.open[-1][0]
-        if parent in ("rPr", "pPr"):
+        if parent in ("w:rPr", "w:pPr"):
             self._set_format(paragraph, name, attributes)
-        elif name == "r":
+        elif name == "w:r":
             paragraph.of_run, paragraph.by_run_style = {}, {}
-        elif name == "p":
+        elif name == "w:p":
             self._paragraphs.append(_Paragraph(self._style(self._document.default_style)))
             self.parts.append("" if self._follows_drop_cap else BLOCK)
             self._follows_drop_cap = False
-        elif name in ("rPr", "pPr"):
+        elif name in ("w:rPr", "w:pPr"):
             return ""
-        elif parent == "r" and paragraph.is_hidden():
-            if name in ("footnoteReference", "endnoteReference"):
+        elif parent == "w:r" and paragraph.is_hidden():
+            if name in ("w:footnoteReference", "w:endnoteReference"):
                 note = (name.removesuffix("Reference"), attribute(attributes, "id"))
                 self._document.hidden_notes.add(note)
             return None
-        elif name == "t":
+        elif name == "w:t":
             return self._enter_text(paragraph)
         else:
             return self._enter_other(name, attributes)
         return ""
 
     def leave(self, name: str) -> None:
-        if name == "p":
+        if name == "w:p":
             self._follows_drop_cap = self._paragraphs.pop().is_drop_cap
             self.parts.append("" if self._follows_drop_cap else BLOCK)
 
@@ -157,12 +170,12 @@ class _PartWalker(Walker):
         return self._document.styles.properties(name)
 
     def _set_format(self, paragraph: _Paragraph, name: str, attributes: dict[str, str]) -> None:
-        if name == "pStyle":
+        if name == "w:pStyle":
             paragraph.by_style = self._style(attribute(attributes, "val"))
-            paragraph.is_drop_cap = paragraph.by_style.get("framePr", False)
-        elif name == "rStyle":
+            paragraph.is_drop_cap = paragraph.by_style.get("w:framePr", False)
+        elif name == "w:rStyle":
             paragraph.by_run_style = self._style(attribute(attributes, "val"))
-        elif name == "framePr":
+        elif name == "w:framePr":
             paragraph.is_drop_cap = _is_on(name, attributes)
         elif name in _FORMATS:
             paragraph.of_run[name] = _is_on(name, attributes)
@@ -178,12 +191,18 @@ class _PartWalker(Walker):
         return ""
 
     def _enter_other(self, name: str, attributes: dict[str, str]) -> str | None:
-        if name in ("footnoteReference", "endnoteReference"):
+        if name in ("w:footnoteReference", "w:endnoteReference"):
             self.parts.append(GAP)
             self._is_custom_mark = attribute(attributes, "customMarkFollows", "0") not in _OFF
-        elif name in ("footnote", "endnote"):
+        elif name in ("w:footnote", "w:endnote"):
             if (name, attribute(attributes, "id")) in self._document.hidden_notes:
                 return None
+        elif name == "w:sym":
+            is_greek = attribute(attributes, "font") == "Symbol"
+            code = attribute(attributes, "char")[-2:].upper()
+            self.parts.append(_SYMBOL_LETTERS.get(code, GAP) if is_greek else GAP)
+        elif name == "v:textpath":  # WordArt
+            self.insert(attribute(attributes, "string"))
         elif name in _DRAWINGS or name in _DOCUMENTS:
             self._insert_part(name, attributes)
         return super().enter(name, attributes)
@@ -191,22 +210,14 @@ class _PartWalker(Walker):
     def _insert_part(self, name: str, attributes: dict[str, str]) -> None:
         key = attribute(attributes, _DRAWINGS.get(name, "id"))
         program = attribute(attributes, "ProgID") or attribute(attributes, "progId")
-        if not key or program.startswith(_WITHOUT_WORDS):
-            return
-        embedded, relation = self._document.embedded, self._relations.get(key)
-        if relation is None:
-            embedded.leave_out(key, "missing")
-        elif relation.get("TargetMode") == "External":
-            embedded.leave_out(relation.get("Target", key), "a link to another file")
-        else:
-            read = partial(drawing_text, self._document.package) if name in _DRAWINGS else None
-            self.insert(embedded.text_of(relation["Target"], read))
+        read = partial(drawing_text, self._document.package) if name in _DRAWINGS else None
+        self.insert(self._document.embedded.related_text(self._relations, key, program, read))
 
 
 def docx_text(data: bytes, option: str, outer: Embedded | None = None) -> str | PartialText:
     """Return the text of a Word document: its body, followed by its footnotes and endnotes."""
     package = Package(data)
-    main = next(iter(targets(package.relations(""), "officeDocument")), "word/document.xml")
+    main = package.main_part("word/document.xml")
     document = _Document(package, main, Embedded(package, option, outer))
-    texts = [_PartWalker(document, part).read(package.pieces(part)) for part in document.parts]
+    texts = [_PartWalker(document, part).read(package.pieces(part)) for part in document.relations]
     return document.embedded.result("\n\n".join(filter(None, texts)))

@@ -13,9 +13,14 @@ from engine.mapreduce.inputs.extraction.zipped import Package
 from engine.mapreduce.inputs.input_files import HEAD_BYTES
 
 NESTING_MAX = 4
-_NESTING_KINDS = ("docx", "odt")
+_NESTING_KINDS = ("docx", "odt", "pptx")
 """The kinds of documents that can embed further documents. Their extracting functions get the outer
 document's `Embedded` as an extra argument."""
+_WITHOUT_WORDS = (
+    *("Equation.", "ChemDraw", "Excel.Chart", "MSGraph.", "Origin", "Prism"),
+    *("PBrush", "Paint.", "MSPhotoEd", "Photoshop.", "CorelDRAW.", "Word.Picture", "TCLayout."),
+)
+"""Prefixes of the `ProgID` of embedded objects that are formulas, plots or pictures."""
 
 
 class Embedded:
@@ -46,10 +51,29 @@ class Embedded:
             return self._texts[name]
         return ""
 
+    def related_text(
+        self,
+        relations: dict[str, dict[str, str]],
+        key: str,
+        program: str,
+        read: Callable[[str], str] | None = None,
+    ) -> str:
+        """Return the text of the file to which the relationship `key` of an Office Open XML
+        document points, like `text_of`. `program` is the `ProgID` of an embedded object."""
+        if not key or program.startswith(_WITHOUT_WORDS):
+            return ""
+        if (relation := relations.get(key)) is None:
+            self.leave_out(key, "missing")
+        elif relation.get("TargetMode") == "External":
+            self.leave_out(relation.get("Target", key), "a link to another file")
+        else:
+            return self.text_of(relation["Target"], read)
+        return ""
+
     @contextmanager
     def optional(self, name: str) -> Iterator[None]:
         """Catch an error that the `with` block raises while it reads the embedded file `name`, and
-        record it for a warning about the document."""
+        record that the file is left out."""
         try:
             yield
         except Refusal as error:
@@ -65,12 +89,12 @@ class Embedded:
         self._faults.setdefault(name, f"its part {name:.100} is {reason}")
 
     def result(self, text: str) -> str | PartialText:
-        """Return `text` unchanged, or as a `PartialText` with a warning if embedded files were
-        left out."""
+        """Return `text` unchanged, or as a `PartialText` if embedded files were left out."""
         if not self._faults:
             return text
         first, *others = self._faults.values()
-        return PartialText(text, f"{first}; {len(others):,} more left out" if others else first)
+        more = f", and {len(others):,} more cannot be read" if others else ""
+        return PartialText(text, f"partly unreadable, since {first}{more}")
 
     def _read_document(self, name: str) -> str:
         if self._depth > NESTING_MAX:
@@ -87,7 +111,7 @@ class Embedded:
         context = (self,) if kind in _NESTING_KINDS else ()
         text = function_of(KINDS[kind].extract)(data, self._option, *context)
         if isinstance(text, PartialText):
-            self.leave_out(name, f"doubtful, since {text.reason}")
+            self.leave_out(name, text.reason)
             text = text.text
         return text if isinstance(text, str) else str(text, "utf-8", "replace")
 
@@ -95,7 +119,7 @@ class Embedded:
 def _kind_of(name: str, data: bytes) -> str:
     """Return the kind of an embedded file, such as "docx", or "" for plain text. Raises Refusal if
     its format is not supported."""
-    if data.startswith(file_types.ZIP) and "word/document.xml" in Package(data).names:
+    if data.startswith(file_types.ZIP) and Package(data).main_part("").startswith("word/"):
         return "docx"
     kind = kinds.kind_of(name, data)
     head = charsets.to_utf8(data[:HEAD_BYTES], "")

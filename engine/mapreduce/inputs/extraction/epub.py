@@ -53,7 +53,14 @@ def _chapters(package: Package) -> dict[str, str]:
     chapters = {}
     for reference in package.attributes(root, "itemref"):
         item = items.get(reference["idref"])
+        if item and not _is_readable(item):
+            item = items.get(item.get("fallback", ""), item)
         if item and "nav" not in item.get("properties", "").split():
             name = package.resolve(root, item.get("href", "").partition("#")[0])
             chapters[name] = item.get("media-type", "")
     return chapters
+
+
+def _is_readable(item: dict[str, str]) -> bool:
+    media_type = item.get("media-type", "")
+    return "html" in media_type or media_type in _OTHER_READERS

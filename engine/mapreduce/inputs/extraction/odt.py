@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
+from functools import partial
 
 from engine.mapreduce.inputs.extraction.embedded import Embedded
 from engine.mapreduce.inputs.extraction.kinds import PartialText, Refusal
-from engine.mapreduce.inputs.extraction.note_marks import RAISED, RAISED_END
+from engine.mapreduce.inputs.extraction.note_marks import GAP, RAISED, RAISED_END
 from engine.mapreduce.inputs.extraction.styles import Styles
 from engine.mapreduce.inputs.extraction.xml_walker import Vocabulary, Walker, attribute, names
 from engine.mapreduce.inputs.extraction.zipped import Package
 
+_PARAGRAPHS = names("text:p text:h")
+_STYLED = _PARAGRAPHS | {"text:span"}
 _ODT = Vocabulary(
-    names("p h"),
-    names("annotation tracked-changes note-citation ruby-text binary-data title desc scripts")
-    | names("table-of-content-source number master-styles"),
-    {"s": " ", "tab": " ", "line-break": "\n"},
+    _PARAGRAPHS,
+    names("""
+        office:annotation office:binary-data office:master-styles office:meta office:settings
+        office:scripts text:script text:tracked-changes text:note-citation text:ruby-text
+        text:number svg:title svg:desc math:math
+    """),
+    {"text:s": " ", "text:tab": " ", "text:line-break": "\n"},
+    is_office=True,
 )
-_OBJECT = _ODT._replace(skipped=_ODT.skipped - {"title"} | {"math"})
-"""The rules for the XML elements of an embedded object. Unlike in the main text, `title` is kept,
-because a chart displays it, and formulas (`math`) are skipped."""
 _raised = re.compile(r"super|0*[1-9]")
 """Matches the values of the style attribute `text-position` that mean superscript."""
 
@@ -28,12 +33,10 @@ class _ContentWalker(Walker):
     """Reads one XML file of an OpenDocument text. It records the styles that the file defines, and
     collects the text that no style or field hides."""
 
-    def __init__(
-        self, vocabulary: Vocabulary, styles: Styles, package: Package, embedded: Embedded | None
-    ) -> None:
-        """Create a walker. If `embedded` is None, embedded objects such as charts are skipped."""
-        super().__init__(vocabulary)
-        self._styles, self._package, self._embedded = styles, package, embedded
+    def __init__(self, styles: Styles, read_object: Callable[[str], str] | None = None) -> None:
+        """Create a walker. `read_object` returns the text of the embedded object at an address."""
+        super().__init__(_ODT)
+        self._styles, self._read_object = styles, read_object
         self._defined: dict[str, bool] = {}
         """Properties of the style that is being read."""
         self._is_hidden = [False]
@@ -46,42 +49,46 @@ class _ContentWalker(Walker):
         is none."""
 
     def enter(self, name: str, attributes: dict[str, str]) -> str | None:
-        if name in ("p", "h", "span"):
+        if name in _STYLED:
             return self._enter_styled(name, attributes)
-        if name in ("style", "text-properties"):
+        if name in ("style:style", "style:text-properties"):
             self._read_style(name, attributes)
-        elif name == "hidden-paragraph":
+        elif name == "text:hidden-paragraph":
             if attribute(attributes, "is-hidden") == "true" and not self._hidden_paragraph:
                 self._hidden_paragraph = len(self._outer_parts)
         elif self._is_left_out(name, attributes):
             return None
-        elif name in ("object", "object-ole"):
-            self._insert_object(attribute(attributes, "href"))
+        elif name in ("draw:object", "draw:object-ole"):
+            if self._read_object and (address := attribute(attributes, "href")):
+                self.insert(self._read_object(address))
+        elif name == "draw:frame" and attribute(attributes, "anchor-type") == "as-char":
+            self.parts.append(GAP)
         return super().enter(name, attributes)
 
     def _is_left_out(self, name: str, attributes: dict[str, str]) -> bool:
-        if name in ("section", "hidden-text"):  # `is-hidden` is the last result of a condition
+        if name in ("text:section", "text:hidden-text"):
+            # `is-hidden` is the last result of a condition.
             is_never_shown = attribute(attributes, "display") == "none"
             return is_never_shown or attribute(attributes, "is-hidden") == "true"
-        is_chart_data = name == "table" and self.open[-1][0] == "chart"
-        return is_chart_data or (name == "note" and self._is_hidden[-1])
+        is_chart_data = name == "table:table" and self.open[-1][0] == "chart:chart"
+        return is_chart_data or (name == "text:note" and self._is_hidden[-1])
 
     def _read_style(self, name: str, attributes: dict[str, str]) -> None:
-        if name == "style":
+        if name == "style:style":
             family, self._defined = attribute(attributes, "family"), {}
             own, parent = attribute(attributes, "name"), attribute(attributes, "parent-style-name")
             self._styles.define(f"{family} {own}", f"{family} {parent}", self._defined)
-        elif self.open[-1][0] == "style":
+        elif self.open[-1][0] == "style:style":
             if display := attribute(attributes, "display"):
                 self._defined["hidden"] = display == "none"
             if position := attribute(attributes, "text-position"):
                 self._defined["raised"] = bool(_raised.match(position))
 
     def _enter_styled(self, name: str, attributes: dict[str, str]) -> str | None:
-        family = "text" if name == "span" else "paragraph"
+        family = "text" if name == "text:span" else "paragraph"
         style = self._styles.properties(f"{family} {attribute(attributes, 'style-name')}")
-        self._is_hidden.append(style.get("hidden", name == "span" and self._is_hidden[-1]))
-        if name != "span":
+        self._is_hidden.append(style.get("hidden", name == "text:span" and self._is_hidden[-1]))
+        if name != "text:span":
             self._outer_parts.append(self.parts)
             self.parts = []
         elif style.get("raised"):
@@ -90,9 +97,9 @@ class _ContentWalker(Walker):
         return super().enter(name, attributes)
 
     def leave(self, name: str) -> None:
-        if name in ("p", "h", "span"):
+        if name in _STYLED:
             self._is_hidden.pop()
-        if name in ("p", "h"):
+        if name in _PARAGRAPHS:
             text = "".join(self.parts)
             if self._hidden_paragraph == len(self._outer_parts):
                 text, self._hidden_paragraph = "", 0
@@ -100,23 +107,24 @@ class _ContentWalker(Walker):
             self.parts.append(text)
 
     def write(self, text: str) -> None:
-        if not self._is_hidden[-1]:
+        # Outside of paragraphs there are only templates, as for dates and indexes.
+        if self._outer_parts and not self._is_hidden[-1]:
             self.parts.append(text)
 
-    def _insert_object(self, address: str) -> None:
-        if not (address and self._embedded):
-            return
-        name = self._package.resolve("", address)
-        if (content := f"{name}/content.xml") in self._package.names:
-            self.insert(self._embedded.text_of(content, self._object_text))
-        elif name in self._package.names:
-            self.insert(self._embedded.text_of(name))
-        else:
-            self._embedded.leave_out(address, "missing, or a link to another file")
 
-    def _object_text(self, name: str) -> str:
-        walker = _ContentWalker(_OBJECT, Styles(), self._package, None)
-        return walker.read(self._package.pieces(name))
+def flat_walker() -> Walker:
+    """Return a walker for an OpenDocument file that is a single XML file, such as `.fodt`."""
+    return _ContentWalker(Styles())
+
+
+def _object_text(package: Package, embedded: Embedded, address: str) -> str:
+    name = package.resolve("", address)
+    if (content := f"{name}/content.xml") in package.names:
+        return embedded.text_of(content, lambda part: flat_walker().read(package.pieces(part)))
+    if name in package.names:
+        return embedded.text_of(name)
+    embedded.leave_out(address, "missing, or a link to another file")
+    return ""
 
 
 def odt_text(data: bytes, option: str, outer: Embedded | None = None) -> str | PartialText:
@@ -128,6 +136,6 @@ def odt_text(data: bytes, option: str, outer: Embedded | None = None) -> str | P
     styles, embedded = Styles(), Embedded(package, option, outer)
     if "styles.xml" in package.names:
         with embedded.optional("styles.xml"):
-            _ContentWalker(_ODT, styles, package, None).read(package.pieces("styles.xml"))
-    walker = _ContentWalker(_ODT, styles, package, embedded)
+            _ContentWalker(styles).read(package.pieces("styles.xml"))
+    walker = _ContentWalker(styles, partial(_object_text, package, embedded))
     return embedded.result(walker.read(package.pieces("content.xml")))

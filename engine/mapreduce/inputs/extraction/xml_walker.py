@@ -9,6 +9,7 @@ from html.entities import html5
 from xml.parsers import expat
 
 from engine.mapreduce.inputs.extraction.kinds import Refusal
+from engine.mapreduce.inputs.extraction.namespaces import usual_name
 from engine.mapreduce.inputs.extraction.note_marks import separate_marks
 from engine.record import Record
 
@@ -25,8 +26,8 @@ _control = re.compile("[\0-\x08]")
 
 
 class Vocabulary(Record):
-    """Says how a `Walker` treats the elements of one XML format. Elements are named without their
-    namespace prefix."""
+    """Says how a `Walker` treats the elements of one XML format. The elements of office documents
+    have their `usual_name`, and all others are named without a prefix."""
 
     blocks: frozenset[str]
     skipped: frozenset[str]
@@ -36,6 +37,7 @@ class Vocabulary(Record):
     written for it."""
     with_text: frozenset[str] | None = None
     """If not None, text is collected only directly inside these elements."""
+    is_office: bool = False
 
 
 def names(text: str) -> frozenset[str]:
@@ -44,10 +46,10 @@ def names(text: str) -> frozenset[str]:
 
 
 def attribute(attributes: dict[str, str], name: str, default: str = "") -> str:
-    """Return the value of the XML attribute `name`, whatever namespace prefix it has, or
-    `default`."""
+    """Return the value of the attribute `name` of an office document's element, whatever
+    namespace it has, or `default`."""
     for key, value in attributes.items():
-        if key[key.find(":") + 1 :] == name:
+        if key[key.rfind("}") + 1 :] == name:
             return value
     return default
 
@@ -57,7 +59,7 @@ class Walker:
     elements and attributes of their format."""
 
     def __init__(self, vocabulary: Vocabulary, encoding: str | None = None) -> None:
-        self._blocks, self._skipped, self._characters, self._with_text = vocabulary
+        self._blocks, self._skipped, self._characters, self._with_text, self._is_office = vocabulary
         self.parts = self._output = list[str]()
         """The list to which collected text is appended. A subclass may replace it temporarily, to
         capture the text of one element."""
@@ -65,7 +67,7 @@ class Walker:
         """Stack of the open elements, each as (name, text to write when it ends). The first entry
         stands for the document itself."""
         self._skipped_depth = 0
-        self.parser = parser = expat.ParserCreate(encoding)
+        self.parser = parser = expat.ParserCreate(encoding, "}" if self._is_office else None)
         parser.buffer_text = True
         parser.UseForeignDTD()  # so that an entity such as &nbsp; is not an error
         parser.StartElementHandler, parser.EndElementHandler = self._on_start, self._on_end
@@ -103,7 +105,9 @@ class Walker:
     def _on_start(self, name: str, attributes: dict[str, str]) -> None:
         if len(self.open) > DEPTH_MAX:
             raise Refusal(f"over the limit of {DEPTH_MAX:,} elements inside each other")
-        name = name[name.find(":") + 1 :]
+        name = usual_name(name) if self._is_office else name[name.find(":") + 1 :]
+        if self._is_office and len(self.open) == 1 and ":" not in name:
+            raise Refusal(f"in an unknown version of its format (its XML begins with {name:.100})")
         is_skipped = self._skipped_depth or name in self._skipped
         closing = None if is_skipped else self.enter(name, attributes)
         if closing is None:

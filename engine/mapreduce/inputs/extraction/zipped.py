@@ -25,6 +25,7 @@ class Package:
     def __init__(self, data: bytes) -> None:
         self._zip, self._left = ZipFile(BytesIO(data)), UNPACKED_BYTES_MAX
         self.names = frozenset(self._zip.namelist())
+        self._by_lower_name = {name.lower(): name for name in self.names}
 
     def charge(self, size: int) -> None:
         """Count `size` unpacked bytes towards the document's limit. Raises Refusal, without
@@ -73,7 +74,8 @@ class Package:
         external.
         """
         folder, base = posixpath.split(name)
-        found = self.attributes(posixpath.join(folder, "_rels", f"{base}.rels"), "Relationship")
+        part = self.resolve("", posixpath.join(folder, "_rels", f"{base}.rels"))
+        found = self.attributes(part, "Relationship")
         for relation in found:
             if relation.get("TargetMode") != "External":
                 relation["Target"] = self.resolve(name, relation.get("Target", ""))
@@ -83,7 +85,13 @@ class Package:
         """Resolve `address`, a relative link in the file `name`, and return the name of the file in
         the document to which it points."""
         path = posixpath.normpath(posixpath.join("/", posixpath.dirname(name), address))[1:]
-        return path if path in self.names else unquote(path)
+        if path in self.names:
+            return path
+        return self._by_lower_name.get(unquote(path).lower(), unquote(path))
+
+    def main_part(self, default: str) -> str:
+        """Return the name of the main file of an Office Open XML document."""
+        return next(iter(targets(self.relations(""), "officeDocument")), default)
 
 
 def targets(relations: dict[str, dict[str, str]], kind: str) -> list[str]:
