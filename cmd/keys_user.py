@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
+from engine.text_decoding import decode_text
 from engine_cmd.flags import CommandGroup, Parser, print_result
 from engine_cmd.kv.values import read_bytes
 
@@ -117,12 +118,10 @@ def _read_secret(password: str) -> bytes:
         raise UsageError(
             "Other users can see command-line arguments: give --password - and the secret on stdin."
         )
-    secret = read_bytes(None, SECRET_MAX + 2, hint=" for a secret and its line end")
-    secret = secret.removesuffix(b"\n").removesuffix(b"\r")
-    try:
-        text = secret.decode()
-    except UnicodeDecodeError:
-        raise UsageError("The secret on stdin is not UTF-8 text.") from None
+    limit = 4 * (SECRET_MAX + 3)  # in UTF-32, with a byte-order mark
+    data = read_bytes(None, limit, hint=" for a secret and its line end")
+    text = decode_text(data, "The secret on stdin").removesuffix("\n").removesuffix("\r")
+    secret = text.encode()
     if not text.isprintable():
         raise UsageError("The secret on stdin is not one line of printable characters.")
     if len(text) < SECRET_MIN or len(secret) > SECRET_MAX:

@@ -5,54 +5,30 @@ from __future__ import annotations
 
 import io
 import os
-import re
+from codecs import BOM_UTF8
 from collections import deque
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from functools import partial
 from tempfile import SpooledTemporaryFile, gettempdir
-from typing import IO, Any, BinaryIO, cast
+from typing import BinaryIO, cast
 
-from engine.bounded_input import over_limit
+from engine.bounded_input import blocks_of_lines, over_limit
 from engine.closeable import Closeable
 from engine.errors import JobFailed, RefusedError, UsageError
 from engine.mapreduce.inputs.decoding.decompression import DamagedInput
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
-from engine.mapreduce.inputs.decoding.text_encodings import detect_encoding
 from engine.mapreduce.inputs.decoding.unpacking import OpenInput, Unpacker
 from engine.mapreduce.inputs.disk_reserve import DiskReserve
 from engine.mapreduce.inputs.file_types import check_supported
 from engine.mapreduce.inputs.input_files import HEAD_BYTES
+from engine.text_decoding import decode_text, undecodable
 from engine_cmd.flags import standard_input
 
-CHARACTERS_MAX = 128 << 20
-"""Maximum number of characters in one line, or in a file that is read whole. The store's largest
-value fits, however it is escaped."""
+BYTES_MAX = 128 << 20
+"""Maximum size of one line, or of a file that is read whole. The store's largest value fits,
+however it is escaped."""
 _IN_MEMORY_BYTES = 1 << 20
-_SPARE_BYTES = 33 << 20
-"""Memory that must stay available while a very long line is read, since a ZeroMQ thread aborts the
-process if it runs out.
-
-It is tested by allocating a block of this size. The block must be this large, or `malloc` would
-keep it for this thread after it is freed.
-"""
-_BLOCK_CHARACTERS = 1 << 16
-_UNDECODED = re.compile("[\udc80-\udcff]")
-
-
-class _SourceFile(io.RawIOBase):
-    """Adapter that lets a `Source`, a stream of decompressed input, be read like a binary file."""
-
-    def __init__(self, source: Source) -> None:
-        self._source = source
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Any, /) -> int:
-        data = self._source.read(len(buffer))
-        buffer[: len(data)] = data
-        return len(data)
 
 
 class TextFile(Closeable):
@@ -115,77 +91,43 @@ class TextFile(Closeable):
 
     def lines(self) -> Iterator[str]:
         """Yield the lines from the beginning, without line ends and byte-order marks."""
-        for block in self._blocks():
-            yield from block.removesuffix("\n").split("\n")
+        count = 0
+        for block in blocks_of_lines(self._unpacked(), BYTES_MAX, self.name, RefusedError):
+            data = b"".join(block).removeprefix(BOM_UTF8)
+            if not data.isascii():  # files that were joined have several marks
+                data = data.replace(b"\n" + BOM_UTF8, b"\n")
+            lines = data.splitlines()
+            try:
+                yield from map(bytes.decode, lines)
+            except UnicodeDecodeError as error:
+                raise undecodable(
+                    self.name, count + lines.index(error.object) + 1, "utf-8"
+                ) from None
+            count += len(lines)
 
     def read(self) -> str:
         """Return the whole text."""
-        data, size = bytearray(), 0  # not a list, as in `_complete_long_line`
-        for block in self._blocks():
-            data += block.encode()
-            if (size := size + len(block)) > CHARACTERS_MAX:
-                raise self._too_long(self.name)
-        return data.decode()
+        data = bytearray()
+        for piece in self._unpacked():
+            data += piece
+            if len(data) > BYTES_MAX:
+                raise RefusedError(f"{over_limit(self.name, None, BYTES_MAX)}.")
+        return decode_text(bytes(data), self.name)
 
-    def _blocks(self) -> Iterator[str]:
-        """Yield the text from the beginning, in blocks of whole lines."""
+    def _unpacked(self) -> Iterator[bytes]:
+        """Yield the decompressed bytes from the beginning."""
         unpacker = Unpacker(None, lambda: None)
         opened = OpenInput(self.name, "", Source(b"", self._pieces()), self._whole_file)
         try:
             for found in unpacker.unpack(opened):
                 if found.member:
                     raise UsageError(f"{self.name} is an archive; unpack it and give one file.")
-                head = found.source.fill(HEAD_BYTES)[:HEAD_BYTES]
-                check_supported(self.name, head)
-                data = io.BufferedReader(_SourceFile(found.source))
-                yield from self._decode(data, detect_encoding(head, ""))
+                check_supported(self.name, found.source.peek(HEAD_BYTES))
+                yield from found.source
         except DamagedInput as error:
             raise unpacker.damaged(self.name, error) from error
         except OSError as error:
             raise self._unreadable(error) from None
-
-    def _decode(self, data: IO[bytes], encoding: str) -> Iterator[str]:
-        text, number = io.TextIOWrapper(data, encoding, "surrogateescape"), 1
-        try:
-            while block := text.read(_BLOCK_CHARACTERS):
-                if not block.endswith("\n"):
-                    block += text.readline(_BLOCK_CHARACTERS)
-                if not block.endswith("\n"):
-                    block = self._complete_long_line(block, text, number)
-                if not block.isascii():
-                    if found := _UNDECODED.search(block):
-                        number += block.count("\n", 0, found.start())
-                        raise UsageError(
-                            f"{self.name}, line {number}: not valid {encoding.upper()}; save the "
-                            "file as UTF-8."
-                        )
-                    if "\ufeff" in block:  # files that were joined have several marks
-                        block = re.sub("(?m)^\ufeff+", "", block)
-                number += block.count("\n")
-                yield block
-        except UnicodeDecodeError:
-            raise UsageError(
-                f"{self.name} begins as {encoding.upper()}, but is cut off or continues in another "
-                "encoding; save the file as UTF-8."
-            ) from None
-
-    def _complete_long_line(self, block: str, text: IO[str], number: int) -> str:
-        """Read the rest of the unfinished last line of `block`, and return the completed block.
-        `number` is the line number at which the block begins, for error messages."""
-        # Between the reads of a full pipe, a list of parts would fragment the heap and double it.
-        data = bytearray(block, "utf-8", "surrogatepass")
-        size = len(block) - block.rfind("\n") - 1
-        while not data.endswith(b"\n") and (part := text.readline(_BLOCK_CHARACTERS)):
-            data += part.encode("utf-8", "surrogatepass")
-            if size > _IN_MEMORY_BYTES:
-                bytes(_SPARE_BYTES)  # raises MemoryError early
-            if (size := size + len(part)) > CHARACTERS_MAX:
-                number += block.count("\n")
-                raise self._too_long(f"{self.name}, line {number}")
-        return data.decode("utf-8", "surrogatepass")
-
-    def _too_long(self, what: str) -> RefusedError:
-        return RefusedError(f"{over_limit(what, None, CHARACTERS_MAX, 'characters')}.")
 
     def close(self) -> None:
         with suppress(OSError):  # a copy that could not be written cannot be flushed either

@@ -6,18 +6,31 @@ Input may be endless, like `/dev/zero`, so nothing here reads far beyond its lim
 
 from __future__ import annotations
 
+import codecs
 import os
+from functools import partial
 from io import BufferedIOBase, BytesIO
 from itertools import chain
 
 from engine.errors import EngineError, UsageError
 from engine.static_typing import Any, BinaryIO, Iterator
+from engine.text_decoding import undecodable, unicode_encoding
 
 DEPTH_MAX = 100
 """Maximum nesting depth of lists and objects in JSON input. Python can still print and compare
 values of that depth."""
 TOO_DEEP = f"it is nested more than {DEPTH_MAX} levels deep, which is the limit"
 _BLOCK_BYTES = 1 << 16
+_HEAD_BYTES = 64
+"""Bytes of a pipe that are awaited before its encoding is chosen."""
+_LONG_LINE_BYTES = 1 << 20
+_SPARE_BYTES = 33 << 20
+"""Memory that must stay available while a long line is read, since a ZeroMQ thread aborts the
+process if it runs out.
+
+It is tested by allocating a block of this size. The block must be this large, or `malloc` would
+keep it for this thread after it is freed.
+"""
 
 
 def over_limit(name: str, size: int | None, limit: int, unit: str = "bytes") -> str:
@@ -58,22 +71,48 @@ def _size_of(file: BinaryIO) -> int:
 
 
 def limited_lines(file: BufferedIOBase, limit: int, name: str) -> Iterator[bytes]:
-    """Return the lines of a file. The iterator raises UsageError at a line of more than
+    """Return the lines of a text file, for the caller to decode as UTF-8; UTF-16 and UTF-32 are
+    converted. The iterator raises UsageError at a line that cannot be converted, or has more than
     `limit` bytes, including its line end."""
-    return chain.from_iterable(_blocks_of_lines(file, limit, name))
+    pieces = iter(partial(file.read1, min(_BLOCK_BYTES, limit)), b"")
+    return chain.from_iterable(blocks_of_lines(pieces, limit, name))
 
 
-def _blocks_of_lines(file: BufferedIOBase, limit: int, name: str) -> Iterator[list[bytes]]:
-    count = 0
-    while lines := BytesIO(file.read1(min(_BLOCK_BYTES, limit))).readlines():
-        count += len(lines)
-        if not lines[-1].endswith(b"\n"):
-            rest = file.readline(limit + 1 - len(lines[-1]))
-            if len(lines[-1]) + len(rest) > limit:
-                yield lines[:-1]
-                raise UsageError(f"{over_limit(f'{name}, line {count}', None, limit)}.")
-            lines[-1] += rest
-        yield lines
+def blocks_of_lines(
+    pieces: Iterator[bytes], limit: int, name: str, error_class: type[EngineError] = UsageError
+) -> Iterator[list[bytes]]:
+    """Yield lists of the lines in the `pieces` of a text file, as `limited_lines` describes them.
+    Only a line that spans pieces is compared with `limit`."""
+    count, unfinished = 0, bytearray()  # a list of parts would fragment the heap, and double it
+    try:
+        for piece in filter(None, _as_utf8(pieces)):
+            lines = BytesIO(piece).readlines()
+            unfinished += lines[0]
+            if len(unfinished) > limit:
+                raise error_class(f"{over_limit(f'{name}, line {count + 1}', None, limit)}.")
+            if len(unfinished) > _LONG_LINE_BYTES:
+                bytes(_SPARE_BYTES)  # raises MemoryError early
+            if unfinished.endswith(b"\n"):
+                lines[0] = bytes(unfinished)
+                unfinished = bytearray(b"" if piece.endswith(b"\n") else lines.pop())
+                count += len(lines)
+                yield lines
+    except UnicodeDecodeError as error:
+        count += error.object[: error.start].decode(error.encoding, "ignore").count("\n")
+        raise undecodable(name, count + 1, error.encoding) from None
+    if unfinished:
+        yield [bytes(unfinished)]
+
+
+def _as_utf8(pieces: Iterator[bytes]) -> Iterator[bytes]:
+    """Convert the pieces of a file if it is in UTF-16 or UTF-32. Raises UnicodeDecodeError."""
+    head: list[bytes] = []
+    while sum(map(len, head)) < _HEAD_BYTES and (piece := next(pieces, b"")):
+        head.append(piece)
+    pieces = chain(head, pieces)
+    if (encoding := unicode_encoding(b"".join(head))) == "utf-8":
+        return pieces
+    return map(str.encode, codecs.iterdecode(pieces, encoding))
 
 
 def parse_json(text: str | bytes, **options: Any) -> Any:

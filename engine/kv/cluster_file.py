@@ -1,7 +1,7 @@
 """The cluster file, `cluster.toml`: the replicas of a store on several hosts.
 
 Operators, replicas and clients all have the same file. It contains no secret. Grammar, version 1:
-TOML in UTF-8, with the settings of this worked example (the key is shortened)::
+TOML, with the settings of this worked example (the key is shortened)::
 
     version = 1
     next_id = 2
@@ -29,7 +29,6 @@ controller that replaces a lost one, have `later = true`.
 
 from __future__ import annotations
 
-import codecs
 import ipaddress
 import os
 import re
@@ -44,6 +43,7 @@ from engine.kv.cluster_config import CLUSTER_FILE, REPLICAS_MAX
 from engine.kv.store_parts import CONTROLLER, part_name
 from engine.permissions import WRITE, chmod_advice, has_trusted_owner, others_may
 from engine.record import Record
+from engine.text_decoding import decode_text
 
 VERSION, SHARDED_VERSION = 1, 2
 DEFAULT_PORT = 7000
@@ -279,20 +279,14 @@ def read_cluster_file(cluster: str) -> ClusterFile:
         raise RefusedError(f"{path} belongs to another user, so it is not trusted.")
     if others_may(status, WRITE):
         raise RefusedError(f"Other users can change {path}: {chmod_advice(path, 644)}.")
+    text = decode_text(data, path)
     try:
-        return _parse(path, _decode(data))
+        return _parse(path, _parse_toml(text))
     except UsageError as error:
         raise UsageError(f"{path}: {error}") from None
 
 
-def _decode(data: bytes) -> dict[str, Any]:
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    try:
-        text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
-    except UnicodeDecodeError:
-        text = "\0"
-    if "\0" in text:
-        raise UsageError("It is compressed or has another encoding: save it as plain UTF-8 text.")
+def _parse_toml(text: str) -> dict[str, Any]:
     text = re.sub(r"\r\n?", "\n", text).replace("\N{NO-BREAK SPACE}", " ")
     try:
         if re.search(_DEEP_KEY, text):

@@ -13,6 +13,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from engine.errors import NotFoundError, UsageError
+from engine.python_source import read_python
 from engine.replicated.values import UnsupportedValue, ValueCodec, attributes_of, is_own_module
 
 COMMAND, QUERY = "command", "query"
@@ -245,8 +246,7 @@ def _import_file(path: str, name: str) -> ModuleType:
     assert spec is not None
     module = sys.modules[name] = util.module_from_spec(spec)
     # Cached bytecode would hide an edit that keeps the size, within a second of the last one.
-    with open(path, "rb") as file:
-        exec(compile(file.read(), path, "exec", dont_inherit=True), vars(module))
+    exec(compile(read_python(path), path, "exec", dont_inherit=True), vars(module))
     return module
 
 

@@ -28,11 +28,11 @@ from enum import Enum
 from hashlib import blake2b
 from importlib.util import resolve_name
 from numbers import Number
-from tokenize import open as open_source
 from types import FunctionType, ModuleType, NoneType
 from typing import Any
 
 from engine.errors import UsageError
+from engine.python_source import read_python
 from engine.record import Record
 from engine.replicated.definition import COMMAND, ReplicatedClass, marked_methods
 from engine.replicated.values import is_own_file, is_own_module
@@ -225,8 +225,7 @@ class ReachedCode:
             path = getattr(sys.modules.get(module), "__file__", None) or module
             path = self._paths.setdefault(module, path)
             try:
-                with open_source(path) as file:
-                    tree = ast.parse(file.read())
+                tree = ast.parse(read_python(path))
             except (OSError, SyntaxError, ValueError) as error:
                 raise UsageError(f"The source of {path} cannot be read: {error}.") from None
             body = tree.body[1:] if ast.get_docstring(tree) else tree.body

@@ -22,7 +22,9 @@ from enum import Enum
 from types import FunctionType, ModuleType
 from typing import Any
 
+from engine.errors import UsageError
 from engine.kernels.checksum import crc32c
+from engine.python_source import read_python
 from engine.replicated.definition import ReplicatedClass
 from engine.replicated.harmless_variables import UserCode
 from engine.replicated.reachable_state import ReachableState, uncached_attributes
@@ -124,7 +126,11 @@ class OutsideState:
 
 
 def _source_of(module: ModuleType) -> str:
-    return "".join(linecache.getlines(vars(module).get("__file__") or "", vars(module)))
+    path = vars(module).get("__file__") or ""
+    try:
+        return read_python(path)
+    except OSError, UsageError:  # as for a module in a zip file
+        return "".join(linecache.getlines(path, vars(module)))
 
 
 def _variables(owner: Any, kind: str, prefix: str, seen: set[int], home: str) -> Iterator[Variable]:

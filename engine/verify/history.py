@@ -18,7 +18,7 @@ An example: a write, a read, and a client that was killed::
     {"client": 3, "op": "write", "key": "x", "args": ["b"], "call": 30, "return": null, "result": null, "outcome": "unknown"}
 
 Values are texts, whole numbers, true, false and null; a result may be a list of them. A missing `return`
-or `result` is null. Empty lines are ignored. Files are UTF-8, and this is version 1; unknown fields are
+or `result` is null. Empty lines are ignored. This is version 1; unknown fields are
 refused, so that a file of a later version cannot be misread.
 """  # noqa: E501
 
@@ -194,12 +194,12 @@ def parse_row(line: str | bytes, position: str) -> dict[str, Any] | None:
     """Return the JSON object in a line, or None for an empty line. Anything else raises UsageError,
     whose message begins with `position`."""
     try:
-        text = line.decode() if isinstance(line, bytes) else line
+        text = (line.decode() if isinstance(line, bytes) else line).lstrip("\N{BYTE ORDER MARK}")
         if not text.strip():
             return None
         row = parse_json(text, parse_constant=_reject_constant)
-    except UnicodeDecodeError as error:
-        raise UsageError(f"{position}: {error}: a history is UTF-8.") from None
+    except UnicodeDecodeError:
+        raise UsageError(f"{position} is not UTF-8; save the file as UTF-8.") from None
     except ValueError as error:
         raise UsageError(f"{position} is not a JSON object: {error}.") from None
     if not isinstance(row, dict):

@@ -53,6 +53,7 @@ from engine.permissions import (
 )
 from engine.record import Record
 from engine.terminal import quote_path
+from engine.text_decoding import decode_text
 from engine.wire.key_roles import READER
 
 ALLOWED = "allowed"
@@ -231,7 +232,10 @@ def _read(path: str, forbidden: int, mode: int) -> str:
         raise RefusedError(f"{path} belongs to another user, so it is not trusted.")
     if others_may(status, forbidden):
         raise RefusedError(f"{path} is open to other users: {chmod_advice(path, mode)}.")
-    return data.decode("utf-8", "replace")
+    try:
+        return decode_text(data, path)
+    except UsageError as error:  # a running server expects RefusedError when it reloads a file
+        raise RefusedError(str(error)) from None
 
 
 def file_fingerprint(path: str) -> tuple[int, ...]:

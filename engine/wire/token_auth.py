@@ -14,6 +14,7 @@ import os
 from engine.bounded_input import read_limited
 from engine.errors import RefusedError, unreadable_file
 from engine.permissions import ACCESS, chmod_advice, has_trusted_owner, others_may
+from engine.text_decoding import decode_text
 
 FILE_BYTES_MAX = 4096
 TOKEN_BYTES = 32
@@ -62,7 +63,7 @@ def read_token(path: str) -> str:
 
 def _parse_token(text: bytes, path: str) -> str:
     try:
-        token = text.decode("ascii").strip()
+        token = decode_text(text, path).strip()
         if len(bytes.fromhex(token)) == TOKEN_BYTES:
             return token
     except ValueError:

@@ -352,10 +352,3 @@ def test_file_named_like_its_library_imports_that_library() -> None:
     Path("files").mkdir()
     Path("files/csv.py").write_text("import csv\nraise NameError(csv.reader.__name__)")
     assert "NameError: reader" in engine("chaos", "--server", "files/csv.py").err
-
-
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_file_as_windows_saves_it_is_read_or_refused_with_the_cause(encoding: str) -> None:
-    Path("cluster.py").write_text("raise NameError('né')\n", encoding, newline="\r\n")
-    message = "save it as UTF-8" if encoding == "utf-16" else "NameError: né"
-    assert message in engine(*CHAOS).err

@@ -31,8 +31,8 @@ OPERATION = (
 )
 
 
-def endless(limit: int, unit: str = "bytes") -> str:
-    return f"has more than {limit:,} {unit}, which is the limit"
+def endless(limit: int) -> str:
+    return f"has more than {limit:,} bytes, which is the limit"
 
 
 def huge(limit: int) -> str:
@@ -48,9 +48,9 @@ REFUSALS = [
     ("engine verify --trace /dev/zero", 2, "is a pipe or a device"),
     ("echo | engine verify --trace /dev/stdin", 2, "a trace is read twice"),
     ("yes | engine kv import -", 2, "stdin, line 1: not valid JSON"),
-    (f"{LINE} engine kv import -", 6, f"stdin, line 1 {endless(128 << 20, 'characters')}"),
+    (f"{LINE} engine kv import -", 6, f"stdin, line 1 {endless(128 << 20)}"),
     ("engine kv import deep", 2, DEEP),
-    ("yes | engine kv txn -", 6, f"stdin {endless(128 << 20, 'characters')}"),
+    ("yes | engine kv txn -", 6, f"stdin {endless(128 << 20)}"),
     ("engine kv txn deep", 2, DEEP),
     ("yes | engine kv put k -", 6, f"stdin {endless((12 << 20) - 16)} for a request"),
     ("engine kv append k --file huge", 6, huge((12 << 20) - 16)),
@@ -58,7 +58,7 @@ REFUSALS = [
     (f"yes | engine raft submit - {NO_STORE}", 2, f"stdin {endless(1 << 20)}"),
     ("engine chaos --evidence run --plan /dev/zero", 2, endless(32 << 20)),
     ("engine chaos --evidence run --plan deep", 2, DEEP),
-    ("yes | engine bench compare - deep", 6, f"stdin {endless(128 << 20, 'characters')}"),
+    ("yes | engine bench compare - deep", 6, f"stdin {endless(128 << 20)}"),
     ("engine bench compare deep deep", 2, DEEP),
     ("cp deep d/cluster.json; engine kv get k --cluster d", 6, DEEP),
     ("mv huge d/cluster.json; engine kv get k --cluster d", 6, huge(1 << 20)),
@@ -71,7 +71,7 @@ REFUSALS = [
     ("mv huge a.public; engine keys allow d a.public --role client", 6, huge(1 << 20)),
     ("engine kv restore /dev/zero --dir new", 1, "it is not a backup"),
     ("engine mr run wordcount deep --top 1 --stop-words /dev/zero", 2, endless(4 << 20)),
-    ("yes | engine keys user add a --role read --password - --dir d", 2, endless(4098)),
+    ("yes | engine keys user add a --role read --password - --dir d", 2, endless(16_396)),
 ]
 
 
@@ -119,7 +119,7 @@ def test_endless_line_leaves_memory_for_the_connection(store: str, kilobytes: in
 
 def test_endless_line_from_a_full_pipe_does_not_fragment_the_heap(store: str) -> None:
     ran = capped(f"{LINE} dd obs=65536 2> /dev/null | engine kv import -", store)
-    assert endless(128 << 20, "characters") in ran.err
+    assert endless(128 << 20) in ran.err
 
 
 @pytest.mark.parametrize("end", ["", "\n", "\nlast\n"])
@@ -129,7 +129,7 @@ def test_long_line_keeps_its_characters(end: str) -> None:
     with TextFile("long") as file:
         assert (list(file.lines()), file.read()) == (text.splitlines(), text)
     Path("long").write_bytes(text.encode()[:900_006] + b"\xff" + end.encode())
-    with TextFile("long") as file, pytest.raises(UsageError, match="line 2: not valid UTF-8"):
+    with TextFile("long") as file, pytest.raises(UsageError, match="line 2 is not UTF-8"):
         file.read()
 
 

@@ -102,7 +102,7 @@ def test_comments_are_kept_and_malformed_file_is_not_overwritten(keys: Keys) -> 
         (("add", "x", "--role", "king"), b"", 2, "no role 'king' for users; there is read and w"),
         (("add", "a b", "--role", "read"), b"", 2, "not a valid name"),
         (("add", "x", "--role", "read", "--password", "-"), b"fifteen letters", 2, "16 characters"),
-        (("add", "x", "--role", "read", "--password", "-"), b"\xff" * 20, 2, "not UTF-8 text"),
+        (("add", "x", "--role", "read", "--password", "-"), b"\xff" * 20, 2, "line 1 is not UTF-8"),
         (("add", "x", "--role", "read", "--password", "-"), b"a" * 16 + b"\nb", 2, "not one line"),
         (("add", "x", "--role", "read", "--password", "-"), b"a" * 4097, 2, "at most 4096 bytes"),
         (

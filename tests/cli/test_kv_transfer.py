@@ -259,8 +259,8 @@ def test_files_are_read_as_people_save_them(
 @pytest.mark.parametrize(
     ("data", "message"),
     [
-        ('{"key": "é", "value": ""}'.encode("cp1252"), "line 1: not valid UTF-8"),
-        (TEXT.encode("utf-16")[:-1], "is cut off"),
+        ('{"key": "é", "value": ""}'.encode("cp1252"), "line 1 is not UTF-8"),
+        (TEXT.encode("utf-16")[:-1], "is not UTF-16"),
         (gzip.compress(TEXT.encode())[:-9], "damaged or incomplete"),
     ],
     ids=["cp1252", "cut-utf-16", "cut-gzip"],

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
 import random
 import threading
 from pathlib import Path
@@ -135,17 +134,6 @@ def test_mistake_in_the_file_is_named(
     edit(cluster, old, new)
     with pytest.raises(UsageError, match=message):
         read_cluster_file(cluster.folder)
-
-
-def test_file_as_editors_save_it(cluster: ClusterFile) -> None:
-    path = Path(cluster.path)
-    text = path.read_text()
-    for data in (text.replace("\n", "\r\n").encode("utf-8-sig"), text.encode("utf-16")):
-        path.write_bytes(data)
-        assert read_cluster_file(cluster.path) == cluster
-    path.write_bytes(gzip.compress(text.encode()))
-    with pytest.raises(UsageError, match="compressed"):
-        read_cluster_file(cluster.path)
 
 
 def test_file_that_others_can_change_is_refused(cluster: ClusterFile) -> None:

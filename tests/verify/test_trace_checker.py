@@ -556,7 +556,7 @@ GOOD = json.dumps({"at": 1, "event": "life", "member": 1, **START}).encode() + b
     ("data", "why"),
     [
         (b"hello\n", "line 1 is not a valid trace line: it is not JSON"),
-        (b"\xff\xfe\n", "line 1 is not a valid trace line"),
+        (b"\xff\n", "line 1 is not a valid trace line"),
         (b"[1]\n", "it has no time"),
         (b'{"client": 1, "op": "write", "key": "x"}\n', "it has no time"),
         (b'{"at": true, "event": "life"}\n', "it has no time"),

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import sys
 from _thread import get_ident
+from importlib.machinery import SourceFileLoader
 
 from engine.errors import EngineError, JobFailed, NotFoundError, UsageError
 from engine.mapreduce.apps.text_job import NO, YES, TextJob, check_option_names, text_option
@@ -24,7 +25,7 @@ from engine.mapreduce.loading.step_classes import (
 from engine.static_typing import TYPE_CHECKING, Any, Callable, Mapping
 
 if TYPE_CHECKING:
-    from types import ModuleType
+    from types import CodeType, ModuleType
 
 JOB_PREFIX = "engine_job_"
 """Prefix of the module name under which a job file is imported."""
@@ -318,14 +319,22 @@ def _import_module(module: str, app: str) -> ModuleType:
     return sys.modules[module]
 
 
+class _JobFileLoader(SourceFileLoader):
+    """Loader that also reads a file in UTF-16 or UTF-32."""
+
+    def source_to_code(self, data: bytes, path: str, *_: object) -> CodeType:  # type: ignore[override]
+        from engine.python_source import python_source
+
+        return compile(python_source(data, path), path, "exec", dont_inherit=True)
+
+
 def _import_file(path: str) -> ModuleType:
     import importlib.util
-    from importlib.machinery import SourceFileLoader
 
     if not os.path.isfile(path):
         raise NotFoundError(f"{path}: no such file; name a job by the path of its Python file.")
     name = JOB_PREFIX + os.path.splitext(os.path.basename(path))[0]
-    loader = SourceFileLoader(name, os.path.abspath(path))  # a script may have no suffix
+    loader = _JobFileLoader(name, os.path.abspath(path))  # a script may have no suffix
     spec = importlib.util.spec_from_file_location(name, path, loader=loader)
     assert spec is not None
     module = importlib.util.module_from_spec(spec)
@@ -361,7 +370,7 @@ def _run_import(module: str, app: str, load: Callable[[], object]) -> None:
 def _import_failed(error: BaseException, app: str) -> JobFailed:
     from engine.mapreduce.loading.job_errors import user_location, user_traceback
 
-    if isinstance(error, SyntaxError):
+    if isinstance(error, SyntaxError) and error.filename:
         return JobFailed(f"{error.filename}, line {error.lineno}: {error.msg}.")
     place = user_location(error) or app
     if isinstance(error, ModuleNotFoundError):

@@ -15,7 +15,7 @@ from types import ModuleType
 from zipimport import zipimporter
 
 import engine
-from engine.errors import NotFoundError
+from engine.errors import NotFoundError, UsageError
 
 _STANDARD_LIBRARY = os.path.dirname(os.path.abspath(os.__file__)) + os.sep
 ENGINE_FOLDER = os.path.dirname(os.path.abspath(engine.__file__)) + os.sep
@@ -75,9 +75,11 @@ def imported_names(source: bytes, own_package: str) -> Iterator[str]:
     """Yield the names of all modules that the source of a module may import."""
     import ast
 
+    from engine.python_source import python_source
+
     try:
-        tree = ast.parse(source)
-    except SyntaxError, ValueError:  # edited after the import, or compiled
+        tree = ast.parse(python_source(source, ""))
+    except SyntaxError, ValueError, UsageError:  # edited after the import, or compiled
         return
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):

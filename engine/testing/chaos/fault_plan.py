@@ -21,6 +21,7 @@ from typing import Any
 from engine.bounded_input import parse_json, read_limited
 from engine.errors import UsageError, unreadable_file
 from engine.record import Record
+from engine.text_decoding import decode_text
 
 PLAN_BYTES_MAX = 32 << 20
 """Maximum size of a plan file. The plan of a run that lasts a whole day has about 5 MB."""
@@ -227,7 +228,7 @@ def read_plan(path: str) -> FaultPlan:
     """Read a plan file. Raises NotFoundError, or UsageError for an invalid plan."""
     try:
         with open(path, "rb") as file:
-            data = parse_json(read_limited(file, PLAN_BYTES_MAX, path))
+            data = parse_json(decode_text(read_limited(file, PLAN_BYTES_MAX, path), path))
     except OSError as error:
         raise unreadable_file(path, error, missing=f"There is no plan {path}.") from None
     except ValueError as error:

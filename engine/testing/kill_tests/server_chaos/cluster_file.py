@@ -7,11 +7,11 @@ import inspect
 import os
 import sys
 import traceback
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from types import ModuleType
 from typing import Any
 
 from engine.errors import UsageError
+from engine.python_source import read_python
 from engine.signatures import signature
 from engine.testing.kill_tests.server_chaos.workload import CAS, READ, label_of, value_of
 
@@ -54,10 +54,9 @@ class ClusterFile:
         # At the end, so that a file named redis.py does not hide the library.
         sys.path.append(os.path.dirname(self._real_path))
         try:
-            with open(path, "rb") as file:
-                if (code := file.read()).startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
-                    raise UnicodeError("it is in UTF-16; save it as UTF-8")
-            exec(compile(code, self._real_path, "exec"), vars(self._module))
+            exec(compile(read_python(path), self._real_path, "exec"), vars(self._module))
+        except UsageError:
+            raise
         except (Exception, SystemExit) as error:
             raise self._mistake(error, "cannot be loaded") from None
         self._require(getattr(self._module, "command", None), "`def command(node)`", 1)
