@@ -33,12 +33,13 @@ $(VENV)/.ready: pyproject.toml setup.py $(CONSTRAINTS) ext/*/* $(shell cat ext/t
 # Extras of pyproject.toml, for the targets that need them: Spark, Arrow and an S3 server take a
 # gigabyte. Few of their modules are ever imported, so none is compiled beforehand.
 $(VENV)/.tools: EXTRAS = test lint
+$(VENV)/.text: EXTRAS = text
 $(VENV)/.extras: EXTRAS = test-extras
 $(VENV)/.docs: EXTRAS = docs
 $(VENV)/.extras $(VENV)/.docs: | $(VENV)/.tools
-$(VENV)/.tools $(VENV)/.extras $(VENV)/.docs: pyproject.toml $(CONSTRAINTS) | $(VENV)/.ready
+$(VENV)/.tools $(VENV)/.text $(VENV)/.extras $(VENV)/.docs: pyproject.toml $(CONSTRAINTS) | $(VENV)/.ready
 	@$(PY) -c 'import sys, tomllib; extras = tomllib.load(open("pyproject.toml", "rb"))["project"]["optional-dependencies"]; print(*(line for name in sys.argv[1:] for line in extras[name]), sep="\n")' $(EXTRAS) > $@.txt
-	$(PY) $(PIP_INSTALL) --no-compile --requirement $@.txt
+	@$(STEP) 'Installing extras: $(EXTRAS)' $(PY) $(PIP_INSTALL) --no-compile --requirement $@.txt
 	@touch $@
 TOOLS := $(VENV)/.ready $(VENV)/.tools
 
@@ -50,7 +51,7 @@ $(OLD_SPARK): | $(VENV)/.ready
 
 kernels: $(VENV)/.ready  ## rebuild the compiled loops after editing ext/ or a module of ext/typed/modules.txt
 
-wordcount: $(VENV)/.ready  ## fetch the books and count their words into out/words.csv
+wordcount: $(VENV)/.ready $(VENV)/.text  ## install with the extra text, fetch the books and count their words into out/words.csv
 	@$(PY) -m engine_cmd.main data fetch --out $(TEXTS) $(if $(MIRROR),--mirror $(MIRROR))
 	@$(PY) -m engine_cmd.main count $(TEXTS) --out $(OUT) --workers $(WORKERS) $(if $(RESUME),--resume,--force)
 

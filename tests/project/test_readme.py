@@ -78,6 +78,19 @@ def test_each_name_of_the_labs_is_in_the_source_of_its_part() -> None:
         assert set(names.split(", ")) <= set(re.findall(r"\w+", docstrings)), links
 
 
+def check_own_folder(clone: Path) -> None:
+    """Check that the set-up can count documents that need the extra `text`."""
+    (folder := clone / "own").mkdir()
+    (folder / "a.html").write_text("<html><body><p>page</p></body></html>")
+    (folder / "b.md").write_text("[note](https://example.org/address)")
+    (folder / "c.txt").write_text("我们喜欢")
+    command = [clone / ".venv/bin/engine", "count", folder, "--out", clone / "own.csv"]
+    ran = run(command, env=user_environment())
+    assert ran.code == 0, ran.err
+    rows = (clone / "own.csv").read_text().splitlines()[1:]
+    assert {row.partition(",")[0] for row in rows} == {"page", "note", "我们", "喜欢"}
+
+
 @pytest.mark.processes
 def test_commands_print_what_is_shown(tmp_path: Path) -> None:
     copy_tree(tmp_path)
@@ -91,6 +104,7 @@ def test_commands_print_what_is_shown(tmp_path: Path) -> None:
         assert "\n  compiling: " in ran.out
         assert "warning" not in (ran.out + ran.err).lower()
         assert f"load from {tmp_path}/engine/kernels" in ran.out
+        check_own_folder(tmp_path)
         for use in uses:
             for command, shown in commands_in(use.replace("\\\n", "")):
                 command = command.replace("--size 1G", ci_or_full("--size 2M", "--size 1G"))
