@@ -142,8 +142,6 @@ def _count(flags: Namespace) -> None:
     if flags.html is not None:
         _check_page(flags, counts)
     result = file.path if file and file.path else flags.html
-    if flags.resume and not result:
-        raise UsageError("--resume needs the --out FILE or the --html of the killed count.")
     folder = WorkFolder(result, counts.requests[0])
     with Termination(), folder, counts.session():
         with StdoutToStderr(flags.json or flags.out == "-"):

@@ -14,24 +14,6 @@ def isa_levels() -> list[str]:
 def count_lines(data: ReadableBuffer, *, isa: str | None = None) -> int:
     """Return the number of line feeds in `data`."""
 
-START_SIGN: int
-"""Flag of `sample_signs`: the text begins like markup, subtitles, mail or JSON."""
-SHIFT_SIGN: int
-"""Flag of `sample_signs`: the text has bytes with which a 7-bit encoding, such as ISO-2022 or
-UTF-7, switches away from ASCII."""
-SCRIPT_SIGN: int
-"""Flag of `sample_signs`: the text has a byte that begins a UTF-8 character of an Asian script."""
-CASE_SIGN: int
-"""Flag of `sample_signs`: the text has a byte that may begin ς or İ, two letters that simple case
-folding handles badly."""
-
-def sample_signs(text: bytes) -> int:
-    """Check quickly whether a text may be something other than ordinary prose. Return a combination
-    of the flags `…_SIGN`, or 0.
-
-    Only the text's beginning and 1 KiB of samples are examined.
-    """
-
 def is_utf8(data: ReadableBuffer, *, isa: str | None = None) -> bool:
     """Return whether Python's strict UTF-8 decoder accepts `data`."""
 

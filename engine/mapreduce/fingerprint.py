@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 EXTRACTION = "extraction"
 """Name of the fingerprint's entry for the packages that extract text from documents. Only jobs that
-extract text have it."""
+extract text have it. It matters with `--skip-unreadable`, which skips what needs a missing one."""
 
 
 def stop_words_text(job: Job) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from engine.errors import RefusedError
+from engine.mapreduce.after_refusal import has_same_effect
 from engine.mapreduce.inputs.listing import find_inputs, selection_for
 from engine.mapreduce.inputs.remote.url_names import is_http
 from engine.mapreduce.job import Job, Pipeline
@@ -35,7 +36,7 @@ def check_same_job(request: Request, out: str, manifest: dict[str, Any]) -> None
     """Raise RefusedError unless the request is for the job that has written the manifest."""
     differences = {
         "app": manifest["app"] != absolute_job_name(request.app),
-        "options": manifest["options"] != dict(request.options),
+        "options": not has_same_effect(manifest["options"], dict(request.options)),
         "partitions": manifest["partitions"] != request.reducers,
         "inputs": not _has_same_inputs(request, manifest),
         "--manifest": manifest.get("manifest", "") != request.manifest,

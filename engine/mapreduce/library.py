@@ -210,10 +210,10 @@ def run(
     end_import_of(job)
     forget_dataclasses()
     lists = [_inputs_of(one) for one in inputs]
+    selection = selection_options(include, exclude, skip_unreadable, replace_invalid)
     request = program_request(
         job,
-        options=as_text(options)
-        + selection_options(include, exclude, skip_unreadable, replace_invalid),
+        options=as_text(options) + selection,
         reducers=reducers,
         workers=workers,
         on=on,

@@ -157,7 +157,7 @@ class Failed(Record):
     * "run": a run file is missing or damaged, and the task is retried. The field `run` is its
       number, or `NO_RUN` for a temporary file of the merge.
     * "space": the disk is full.
-    * "memory", or a key of `INPUT_ERRORS`.
+    * "memory", or a key of `INPUT_ERRORS` or of `inputs.file_types.SKIPPABLE`.
     """
 
     attempt: int
@@ -231,8 +231,8 @@ class JobConfig(Record):
     can_run_inline: bool = False
     """True if the program will run the job in its own process should a worker fail to create it."""
     has_found_documents: bool = False
-    """True if the job extracts text from documents, and some of its files were found through a
-    folder or a pattern instead of being named one by one."""
+    """True if some of the job's files were found through a folder or a pattern, instead of being
+    named one by one. Binary files among these are skipped."""
     named_inputs: tuple[str, ...] = ()
     """The paths of the files that the user has named one by one. It is only filled if
     `has_found_documents` is true."""

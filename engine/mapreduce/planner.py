@@ -11,11 +11,11 @@ from contextlib import suppress
 from itertools import takewhile
 
 from engine.json_text import json_text
+from engine.mapreduce.after_refusal import replace_journal, with_added_flags
 from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.apps.text_job import text_option
 from engine.mapreduce.apps.wordcount import check_lemmas_fit, lemmas_of
 from engine.mapreduce.fingerprint import (
-    EXTRACTION,
     check_fingerprint,
     check_same_request,
     checksum,
@@ -134,7 +134,7 @@ def output_format_of(request: Request, job: Job | type[Job]) -> OutputFormat:
 def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:
     """Return the configuration of the job's workers."""
     planned, request, named = plan.planned, plan.request, plan.inputs.named
-    has_found_documents = EXTRACTION in dict(planned.extra) and len(named) < len(plan.inputs)
+    has_found_documents = len(named) < len(plan.inputs)
     return JobConfig(
         planned.job,
         planned.app,
@@ -253,7 +253,9 @@ class _Planner:
         """Run the steps of planning in order, and return the plan."""
         job, options = self._create_job()
         self._take_fingerprint(job)
+        journaled = self._records[:1]
         if self._records:
+            self._accept_added_flags()
             check_fingerprint(self._app, self._journaled, self._fingerprint)
         elif self._resume:
             self._check_saved_inputs(job)
@@ -270,6 +272,13 @@ class _Planner:
         comparison = compare_work(job, self._records, self._fingerprint)
         if not comparison.is_usable:
             return self._start_over()
+        if journaled != self._records[:1]:
+            encoding = dict(journaled[0].extra)["encoding"]
+            if splits.streams and encoding != self._journaled["encoding"]:
+                print_notice("the job starts over, since --encoding may change finished work.")
+                return self._start_over()
+            replace_journal(self._output.journal_path, self._records)
+            self._output.sync_path()
         _save_for_workers(draft, self._output)
         plan = draft._replace(
             planned=self._records[0] if self._records else self._first_record(draft, names),
@@ -296,6 +305,12 @@ class _Planner:
         if self._selection.has_two_passes:
             self._fingerprint[_TWO_PASSES] = "yes"
 
+    def _accept_added_flags(self) -> None:
+        """Treat the killed job as if it had had the flags that were added after a refusal."""
+        flags = (self._request.options, self._fingerprint)
+        self._records = (with_added_flags(self._records[0], *flags), *self._records[1:])
+        self._journaled = dict(self._records[0].extra)
+
     def _check_saved_inputs(self, job: Job) -> None:
         """Raise RefusedError if starting over would lose an input that the killed job has saved."""
         if os.path.isdir(folder := self._output.inputs_path):
@@ -318,7 +333,7 @@ class _Planner:
         Returns the reader that is needed to cut the inputs into splits."""
         inputs, fingerprint = self._inputs, self._fingerprint
         documents = DocumentReader(reading_of(job, fingerprint["encoding"]), len(inputs) > 1)
-        documents.check_packages(inputs)
+        documents.check_listed(inputs)
         fingerprint["inputs"] = inputs_checksum(inputs)
         workers = self._workers
         if depends_on_splits(job):

@@ -12,9 +12,11 @@ from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.handover import hand_to_local_workers, hand_to_new_processes
 from engine.mapreduce.inputs import chunk_files
 from engine.mapreduce.inputs.document_counts import document_counts, named_documents, skip_warnings
+from engine.mapreduce.inputs.file_types import RESUME_ADVICE, SKIPPABLE
 from engine.mapreduce.inputs.input_warnings import check_inputs, input_warnings
 from engine.mapreduce.job import hooks_of, is_join, is_map_only
 from engine.mapreduce.loading.job_loader import find_job_class, is_native
+from engine.mapreduce.loading.step_classes import place_of
 from engine.mapreduce.messages import INPUT_ERRORS
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan, make_job_config, make_plan, plan_for_this_process
@@ -41,6 +43,8 @@ LEASE_SECONDS = 10.0
 use the same value."""
 NO_LEASE = 1 << 62
 """A timeout that never expires, for a job that runs in the caller's own process."""
+KEPT_BYTES_MIN = 1 << 20
+"""A job that ends at an unreadable input keeps its work if it has mapped this much."""
 SPARK_PLANNED_WORKERS = 64
 """Number of workers that is assumed when the input of a job on Spark is cut, since the session is
 still starting then. The splits are later grouped into tasks to suit the session's cores."""
@@ -183,8 +187,8 @@ def run_spark(
 def _open_journal(plan: Plan, output: OutputDirectory) -> Iterator[Journal]:
     """Context that creates the job's journal, or opens it for a resume, and yields it.
 
-    It also creates the scratch directory, and deletes it at the end unless publishing was
-    interrupted.
+    It also creates the scratch directory, and deletes it at the end unless the job is to be
+    resumed.
     """
     scratch = plan.planned.scratch
     path = output.journal_path
@@ -226,7 +230,13 @@ def _run_scheduler(environment: JobEnvironment, workers: int, lease: int) -> Job
         has_teardown="teardown" in hooks_of(type(plan.job)),
     )
     scheduler = Scheduler(plan.recovered, scheduler_config)
-    return run_to_end(scheduler, environment)
+    result = run_to_end(scheduler, environment)
+    if result.reason not in SKIPPABLE or place_of(type(plan.job)) is not None:
+        return result
+    if dict(result.counters)["bytes"] < KEPT_BYTES_MIN and not plan.recovered.resumed:
+        return result
+    environment.output.keep_after_refusal()
+    return result._replace(detail=RESUME_ADVICE)
 
 
 def _summary(environment: JobEnvironment, result: JobResult, start: float, workers: int) -> Summary:
@@ -238,7 +248,7 @@ def _summary(environment: JobEnvironment, result: JobResult, start: float, worke
 
 def _raise_if_failed(result: JobResult, cause: BaseException | None = None) -> None:
     if not result.ok:
-        error = INPUT_ERRORS.get(result.reason, JobFailed)(result.text)
+        error = (INPUT_ERRORS | SKIPPABLE).get(result.reason, JobFailed)(result.text)
         if result.detail:
             error.add_note(result.detail)
         raise error from cause

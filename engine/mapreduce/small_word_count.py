@@ -17,16 +17,15 @@ from time import monotonic
 
 from engine.errors import JobFailed
 from engine.kernels.count_merge import DamagedBlock, merge_to_text
-from engine.kernels.lines import CASE_SIGN, START_SIGN, sample_signs
 from engine.kernels.words import WordTable
 from engine.mapreduce.apps.text_job import BOUNDARY_RULES
 from engine.mapreduce.apps.wordcount import WordCount
-from engine.mapreduce.inputs.file_types import has_name_of_markup, is_plain_file
+from engine.mapreduce.inputs.file_types import is_plain_file
 from engine.mapreduce.inputs.input_files import HEAD_BYTES, InputFile, check_unchanged, is_local
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.listing import check_outside_output
 from engine.mapreduce.inputs.splits import Splits, even_ends
-from engine.mapreduce.job import NATIVE_SPLIT_BYTES, Job
+from engine.mapreduce.job import NATIVE_SPLIT_BYTES
 from engine.mapreduce.loading.job_loader import create_job
 from engine.mapreduce.manifest import describe_output
 from engine.mapreduce.outputs.output_committer import OutputDirectory, Part
@@ -39,8 +38,7 @@ _JOB = 1
 """The job number that is written into the blocks of the run file. A constant is enough, since the
 file has no name and no other job can open it."""
 _INSPECTED_BYTES = 64 << 10
-"""Bytes at the beginning of each file that are checked for signs that it is not plain text. The
-value is copied from `input_report`, which takes too long to import."""
+"""Bytes at the beginning of each file that are searched for the escape sequences of ISO-2022."""
 _NEW_FILE = os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_CLOEXEC
 
 
@@ -54,7 +52,7 @@ def run_small_word_count(
     if not _has_usual_flags(request):
         return None
     job = create_job(WordCount, request.app, request.options)
-    if not all(_is_plain_file(entry, job) for entry in inputs):
+    if not all(_is_plain_file(entry) for entry in inputs):
         return None
     check_outside_output(inputs, output.path)
     cut = Splits(inputs, NATIVE_SPLIT_BYTES, 1, lambda entry, step: even_ends(entry.size, step))
@@ -106,8 +104,8 @@ def _has_usual_flags(request: Request) -> bool:
     return usual and not logs_progress and not request.spark_settings
 
 
-def _is_plain_file(entry: InputFile, job: Job) -> bool:
-    """Return whether a file needs neither decoding nor a warning."""
+def _is_plain_file(entry: InputFile) -> bool:
+    """Return whether a file needs no decoding."""
     if not is_local(entry.path):
         return False
     with open(entry.path, "rb", buffering=0) as file:
@@ -115,15 +113,7 @@ def _is_plain_file(entry: InputFile, job: Job) -> bool:
         tail = head[-HEAD_BYTES:]
         if entry.size > len(head):
             tail = os.pread(file.fileno(), HEAD_BYTES, entry.size - HEAD_BYTES)
-    if not is_plain_file(entry.path, head) or b"\0" in tail:
-        return False
-    ignored = 0 if job.settings["fold_case"] == "yes" else CASE_SIGN
-    named = START_SIGN if has_name_of_markup(entry.path) else 0
-    if not (signs := sample_signs(head) & ~ignored | named):
-        return True
-    from engine.mapreduce.inputs.text_kinds import text_notes
-
-    return not any(text_notes(entry.path, head, signs, job.settings, False))
+    return is_plain_file(entry.path, head) and b"\0" not in tail and b"\x1b$" not in head
 
 
 def _count(table: WordTable, inputs: InputList) -> bool:

@@ -31,14 +31,6 @@ cdef extern from "line_levels.h" nogil:
     size_t line_select(const line_filter *, line_scan *, const uint8_t *, size_t, uint8_t *selected)
 
 
-cdef extern from "text_signs.h" nogil:
-    int SIGN_START, SIGN_SHIFT, SIGN_SCRIPT, SIGN_CASE
-    unsigned text_signs(const uint8_t *text, size_t size)
-
-
-START_SIGN, SHIFT_SIGN, SCRIPT_SIGN, CASE_SIGN = SIGN_START, SIGN_SHIFT, SIGN_SCRIPT, SIGN_CASE
-
-
 def isa_levels():
     """Return the instruction sets that this processor has, slowest first."""
     return [line_levels[index].name.decode() for index in range(line_usable_levels())]
@@ -59,11 +51,6 @@ def count_lines(data, *, isa=None):
         count = level.count(<const uint8_t *>view.buf, view.len)
     PyBuffer_Release(&view)
     return count
-
-
-def sample_signs(bytes text not None):
-    """Sample a text for signs that it is not ordinary prose, and return them as `…_SIGN` flags."""
-    return text_signs(text, len(text))
 
 
 def is_utf8(data, *, isa=None):

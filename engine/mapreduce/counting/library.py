@@ -32,6 +32,7 @@ def count(
     exclude: str | Iterable[str] = (),
     skip_unreadable: bool = False,
     replace_invalid: bool = False,
+    resume: bool = False,
     workers: int | None = None,
     reducers: int | None = None,
     on: Any = "",
@@ -57,6 +58,7 @@ def count(
     * `lemmas` is a file, or a dict that maps each form to its lemma.
     * `options` are the flags of `engine count` for words and fields, such as `lower=True`,
       `ngram="1-3"`, `field="text"` or `by="document"`.
+    * `resume` uses the finished work of a count that has ended at an unreadable input.
     * The other arguments mean the same as for `run`.
 
     Raises an `engine.errors.EngineError`. Warnings are printed to stderr.
@@ -81,6 +83,7 @@ def count(
         scratch=scratch,
         skip_bad=skip_bad,
         encoding=encoding,
+        resume=resume,
     )
     with WorkFolder(None, request) as folder:
         options |= _word_list_options(folder, stop_words, lemmas)

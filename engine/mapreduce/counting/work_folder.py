@@ -5,13 +5,16 @@
     .NAME.engine-count/     beside the local result NAME; else in --scratch or a temporary folder
         lock
         replace               the count was started with --force
-        failed                its table could not be written, so a new count may replace it
+        failed                an input or the table has failed, so a new count may replace it
         reducers              their number, if it is that of the workers and not of the cores
         remote                URL of the remote folder, without credentials
         job-N/                output of the job for each corpus
         job-N.json            its summary, once it has finished
         table-*/              sorted runs of a table, and its pieces
         result                the result while it is written
+
+If a count in a temporary folder ends at an unreadable input, a link that is named after the inputs
+leads the next count of these inputs to that folder.
 
 On Spark, `job-N` and `table-*` are in a remote folder in two cases: if --scratch is a URL, or if
 the result is a URL and there is no --scratch. For a result at a URL, that folder's name is derived
@@ -23,9 +26,15 @@ from __future__ import annotations
 import os
 import signal
 
-from engine.errors import EngineError, JobFailed, RefusedError
+from engine.errors import EngineError, JobFailed, RefusedError, UsageError
+from engine.kernels.checksum import crc32c
+from engine.mapreduce.inputs.file_types import RESUME_ADVICE, DamagedFile, UnreadableFile
 from engine.mapreduce.inputs.input_files import is_url, public_name, without_file_scheme
-from engine.mapreduce.outputs.output_committer import OutputDirectory, make_temporary_output
+from engine.mapreduce.outputs.output_committer import (
+    RESULT_PREFIX,
+    OutputDirectory,
+    make_temporary_output,
+)
 from engine.mapreduce.request import ClusterFailed, Request
 from engine.static_typing import TYPE_CHECKING, Self
 from engine.storage.files import (
@@ -70,6 +79,7 @@ class WorkFolder:
             self._result = public_name(result) if self._result_url else os.path.realpath(result)
         if request.scratch:
             self._scratch = without_file_scheme(request.scratch)
+        self._inputs = request.inputs
         self._resume, self._force = request.resume, request.force
         self._remote_parent = self._choose_remote_parent(request.is_on_spark)
         self._remote: RemoteWork | None = None
@@ -114,7 +124,7 @@ class WorkFolder:
 
     def _create(self) -> str:
         if self._result is None:
-            return make_temporary_output(self._scratch)
+            return self._take_kept_folder() or make_temporary_output(self._scratch)
         if self._result_url:
             from engine.mapreduce.counting.remote_work import identity_of_result
             from engine.mapreduce.sinks.staging import staging_path
@@ -125,6 +135,28 @@ class WorkFolder:
         parent, name = os.path.split(self._result)
         make_directories(parent)
         return os.path.join(parent, f".{name}.engine-count")
+
+    def _link_path(self) -> str:
+        from tempfile import gettempdir
+
+        inputs = [name if is_url(name) else os.path.abspath(name) for name in self._inputs]
+        name = f"{RESULT_PREFIX}{os.getuid()}-{crc32c(ascii(inputs).encode()):08x}"
+        return os.path.join(gettempdir(), name)
+
+    def _take_kept_folder(self) -> str:
+        """Return the temporary folder that a refused count of the same inputs has kept, or ""."""
+        link, path = self._link_path(), ""
+        try:
+            if os.lstat(link).st_uid == os.getuid():
+                path = os.readlink(link)
+                os.unlink(link)
+                if os.lstat(path).st_uid == os.getuid():
+                    return path
+        except FileNotFoundError:
+            pass
+        if self._resume:
+            raise UsageError("--resume needs the --out FILE or the --html of the killed count.")
+        return ""
 
     def _acquire(self) -> DirectoryLock:
         while (lock := self._try_lock()) is None:  # the last owner may be removing the folder
@@ -215,6 +247,8 @@ class WorkFolder:
                 remove_tree(self.path)
 
     def _is_kept_after(self, error: BaseException) -> bool:
+        if isinstance(error, UnreadableFile | DamagedFile) and not self._remote:
+            return self._keep_after_refusal(error)
         if self._result is None or isinstance(error, KeyboardInterrupt | BrokenPipeError):
             return False
         if self._is_resumed and not isinstance(error, JobFailed):
@@ -222,6 +256,22 @@ class WorkFolder:
         if self._keeps_counts or isinstance(error, ClusterFailed):
             return self._has_any(*_SUMMARIES)
         return any(os.path.exists(OutputDirectory(self._inside(job)).journal_path) for job in _JOBS)
+
+    def _keep_after_refusal(self, error: EngineError) -> bool:
+        """Keep the finished work, if there is any, of a count that has ended at an unreadable
+        input. Return whether it is kept."""
+        jobs = (OutputDirectory(self._inside(job)) for job in _JOBS)
+        if not any(job.has_job() for job in jobs) and not self._has_any(*_SUMMARIES):
+            return False
+        try:
+            open(self._inside("failed"), "wb").close()
+            if self._result is None:
+                os.symlink(os.path.abspath(self.path), self._link_path())
+        except OSError:
+            return False
+        if RESUME_ADVICE not in getattr(error, "__notes__", ()):
+            error.add_note(RESUME_ADVICE)
+        return True
 
     def keep_counts(self) -> None:
         """After the table could not be written, delete its partial files, but keep the word counts

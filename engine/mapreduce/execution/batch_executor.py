@@ -73,7 +73,6 @@ class BatchExecutor(PythonExecutor):
         def on_unreadable(index: int, reason: str) -> None:
             self._report.unreadable(block, index, self._record_texts()[index], reason)
 
-        self._check_utf8(block)
         self.page[progress.PHASE] = progress.MAPPING  # a phase with a heartbeat
         skipped = self._report.skipped
         batch, indexes = self._batches.read(reader, block, on_unreadable)

@@ -26,6 +26,7 @@ from engine.mapreduce.execution.shuffle_reader import DamagedRun, ShuffleReader
 from engine.mapreduce.inputs import chunk_files
 from engine.mapreduce.inputs.blocks import Block, reading_of
 from engine.mapreduce.inputs.documents import DocumentReader
+from engine.mapreduce.inputs.file_types import SKIPPABLE
 from engine.mapreduce.inputs.input_files import check_unchanged, is_url
 from engine.mapreduce.inputs.task_input import BLOCK_BYTES, TaskInput
 from engine.mapreduce.job import Job, job_counters
@@ -159,9 +160,9 @@ class Executor:
 
     def _read_split(self, task: Map) -> Scanned:
         if is_range := not task.files and not task.chunk_bytes:
-            self._input.count_range(task)
             check_unchanged(task.path, task.identity)
             if self._read_range(task):
+                self._input.count_range(task)
                 check_unchanged(task.path, task.identity)
                 self._bytes += task.end - task.start
                 return Scanned(task.attempt, False, task.end - task.start)
@@ -393,6 +394,9 @@ class Executor:
             raise AttemptFailed("user", explain_debugger(error)) from error
         except DamagedRun as error:
             raise AttemptFailed("run", str(error), error.number) from error
+        except tuple(SKIPPABLE.values()) as error:
+            reason = next(name for name, cls in SKIPPABLE.items() if isinstance(error, cls))
+            raise AttemptFailed(reason, str(error)) from error
         except JobFailed as error:
             raise AttemptFailed("input", str(error)) from error
         except tuple(INPUT_ERRORS.values()) as error:

@@ -115,7 +115,7 @@ def _extract_readable(
     extracted, unreadable = _extract(job, reader, block, report, separator)
     for index, (record, reason) in unreadable.items():
         report.unreadable(block, index, record, reason)
-    report.inspect_letters(job, block.document.path, extracted[0])
+    report.check_field(block, extracted[0])
     return extracted
 
 

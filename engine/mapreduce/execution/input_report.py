@@ -3,29 +3,22 @@ since its last commit."""
 
 from __future__ import annotations
 
-from engine.kernels.lines import CASE_SIGN, SCRIPT_SIGN, START_SIGN, sample_signs
 from engine.mapreduce.document_names import NAMES_MAX, NAMING_KINDS
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.documents import DocumentReader
-from engine.mapreduce.inputs.file_types import has_name_of_markup
-from engine.mapreduce.inputs.input_warnings import CSV_FLAGS, MEANINGLESS, add_notes
-from engine.mapreduce.inputs.records.record_formats import MEMORY_LIST, MEMORY_TABLE, format_by_name
-from engine.mapreduce.job import Job
+from engine.mapreduce.inputs.input_warnings import CSV_FLAGS, add_notes
+from engine.mapreduce.inputs.records.record_formats import FORMATS, MEMORY_LIST, MEMORY_TABLE, TEXT
 from engine.mapreduce.messages import InputNote
 from engine.static_typing import Any
 
 SAMPLES_MAX = 5
 """Maximum number of skipped records that one report to the coordinator describes as examples."""
-INSPECTED_BYTES = 64 << 10
-"""Number of bytes from the beginning of a file that `InputReport.inspect` should get. It is enough
-to reach past any licence text before a book."""
 NOTES_MAX = 100
-"""Number of documents that one report of a worker names for each kind of problem, such as malformed
-text. Further ones are only counted, except for unreadable or doubtful documents, which have higher
-limits."""
+"""Number of documents that one report of a worker names for each kind of problem. Further ones are
+only counted, except for the documents that were left out, which have higher limits."""
 NAME_CHARACTERS_MAX = 2 << 20
-"""Limit for the characters that one report of a worker spends on naming unreadable or doubtful
+"""Limit for the characters that one report of a worker spends on naming skipped
 documents. The first `NOTES_MAX` documents of each kind do not count. The limit is needed because a
 report must fit into one message."""
 
@@ -103,12 +96,12 @@ class InputReport:
     # --- notes ---
 
     def notes(self) -> tuple[InputNote, ...]:
-        """Return what this worker has noticed about its input documents, such as malformed text:
+        """Return what this worker has noticed about its input documents:
         one `InputNote` for each kind of finding and document."""
         return tuple(note for notes in self._notes.values() for note in notes.values())
 
     def note(self, note: InputNote) -> None:
-        """Record a finding about an input document, such as malformed text, for the worker's next
+        """Record a finding about an input document for the worker's next
         report to the coordinator."""
         notes = self._notes.setdefault(note.kind, {})
         if note.path not in notes and len(notes) >= NOTES_MAX:
@@ -119,7 +112,7 @@ class InputReport:
         """Return what to store for `note`, a finding about an input document, if `count` findings
         of its kind are stored already and `count` has reached `NOTES_MAX`.
 
-        A finding that the document is unreadable or doubtful is kept as long as the limits
+        A finding that the document was left out is kept as long as the limits
         `NAMES_MAX` and `NAME_CHARACTERS_MAX` allow. In all other cases, the result only counts the
         document, without its name.
         """
@@ -136,46 +129,11 @@ class InputReport:
         given, or else about any."""
         return kind in self._notes and (path is None or path in self._notes[kind])
 
-    def inspect(self, job: Job, path: str, head: bytes) -> None:
-        """Look at `head`, the beginning of a file, and add notes if counting its words makes little
-        sense, as for raw HTML or JSON."""
-        signs = sample_signs(head) | (START_SIGN if has_name_of_markup(path) else 0)
-        if signs and not self._documents.reading.field:
-            self._note_signs(job, path, head, signs)
-        if self._documents.reading.word_rule and "sv" in path and format_by_name(path) == "csv":
-            advice = "whose header and all columns were counted; to read one, add --field NAME"
-            self.note(InputNote(f"{MEANINGLESS} CSV", path, 1, "CSV", advice))
-
-    def inspect_letters(self, job: Job, path: str, text: bytes) -> None:
-        """Look at text from `--field`, and add notes if it is HTML, or if the job's rule for words
-        does not suit its script."""
-        if text.count(b"</", 0, 4096) > 1:
-            from engine.mapreduce.inputs.text_kinds import has_many_html_tags
-
-            if has_many_html_tags(text):
-                what, harm = "records with HTML", "whose tags were counted as words"
-                advice = f"{harm}; remove them first, since nothing is extracted from a field"
-                self.note(InputNote(f"{MEANINGLESS} {what}", path, 1, what, advice))
-        if signs := sample_signs(text) & (SCRIPT_SIGN | CASE_SIGN):
-            self._note_signs(job, path, text, signs)
-
-    def _note_signs(self, job: Job, path: str, text: bytes, signs: int) -> None:
-        from engine.mapreduce.inputs.text_kinds import JSON_FORMS, text_notes
-
-        for note in text_notes(path, text, signs, job.settings, self._documents.reading.extracts):
-            if note.subject in JSON_FORMS and not self.has_note(note.kind):  # the first is shown
-                from engine.mapreduce.inputs.records.field_types import describe_types, json_types
-
-                note = note._replace(names=describe_types(json_types(text[:INSPECTED_BYTES])))
-            self.note(note)
-
-    def note_malformed(self, block: Block) -> None:
-        """Add a note that the document of this block has malformed text, such as invalid UTF-8."""
-        from engine.mapreduce.inputs.decoding.malformed_text import describe_malformed
-
-        note = describe_malformed(block, self._documents.reading.encoding)
-        if note.amount:
-            self.note(note)
+    def check_field(self, block: Block, text: bytes) -> None:
+        """Raise UnreadableFile if the text of `--field` in a binary format is not UTF-8. The blocks
+        of other formats were checked as they were read."""
+        if FORMATS[block.document.format].content != TEXT:
+            self._documents.texts.check(block.document, text)
 
     def describe_fields(self, block: Block, index: int, names: list[str]) -> tuple[str, str]:
         """Describe a record that lacks the fields `names`. Return its position, and a text about

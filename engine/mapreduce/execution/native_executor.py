@@ -6,7 +6,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from engine.kernels import count_merge
-from engine.kernels.lines import is_utf8
 from engine.kernels.words import WordTable, WordTooLong
 from engine.mapreduce import progress
 from engine.mapreduce.apps.text_job import text_option
@@ -20,7 +19,6 @@ from engine.mapreduce.execution.executor import (
     Segments,
 )
 from engine.mapreduce.execution.field_text import field_text
-from engine.mapreduce.execution.input_report import INSPECTED_BYTES
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.job import Job
 from engine.mapreduce.messages import JobConfig, Map, Reduce
@@ -32,6 +30,7 @@ from engine.storage.sorted_runs import COUNTS, RunWriter, SegmentRange
 if TYPE_CHECKING:
     from engine.kernels.ngrams import NgramTable
 
+_CHECKED_BYTES = 64 << 10
 RELEASE_BYTES = 8 << 20
 """Size above which an empty word table is freed before a reduce task. A smaller one is kept, since
 creating it again would cost more than it saves."""
@@ -93,7 +92,8 @@ class NativeExecutor(CountExecutor):
 
     def _read_range(self, task: Map) -> bool:
         table, path = self._table, task.location or task.path
-        if not isinstance(table, WordTable) or self.documents.reading.field:
+        reading = self.documents.reading
+        if not isinstance(table, WordTable) or reading.field or reading.drops_colours:
             return False
         position, is_malformed = task.start, False
         try:
@@ -106,13 +106,10 @@ class NativeExecutor(CountExecutor):
                 self._spill()
         except WordTooLong as error:
             raise word_too_long(task.path, error.offset) from error
-        if not task.start:
-            with open(path, "rb", buffering=0) as file:
-                self._report.inspect(self.job, task.path, file.read(INSPECTED_BYTES))
-        if is_malformed:
-            for block in self._input.blocks(task, self._block_bytes):
-                if not is_utf8(block.data):
-                    self._report.note_malformed(block)
+        # Reading blocks checks them. The kernel takes ISO-2022 for ASCII, so one is always read.
+        for _ in self._input.range_blocks(task, _CHECKED_BYTES):
+            if not is_malformed:
+                break
         return True
 
     def _text_of(self, block: Block) -> bytes:
@@ -121,26 +118,16 @@ class NativeExecutor(CountExecutor):
         if self.documents.reading.field:
             reader = self.documents.reader(block.document.format)
             return field_text(self.job, reader, block, self._report, b"\n\n")[0]
-        if not block.offset:
-            self._report.inspect(self.job, block.document.path, block.data)
         return block.data
 
     def _read_block(self, task: Map, block: Block) -> None:
         table, text, position = self._table, self._text_of(block), block.context
-        is_malformed = False
         try:
-            while True:
-                malformed_before = table.malformed
-                position = table.add(text, position)
-                is_malformed |= table.malformed > malformed_before
-                if position >= len(text):
-                    break
+            while (position := table.add(text, position)) < len(text):
                 self._spill()
         except WordTooLong as error:
             offset = block.offset + error.offset - block.context
             raise word_too_long(block.document.path, offset) from error
-        if is_malformed:
-            self._report.note_malformed(block._replace(data=text))
 
     def _spill(self) -> None:
         # Sorting a large table takes seconds, in which only the heartbeat shows progress.

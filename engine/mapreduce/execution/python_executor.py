@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from engine.kernels.lines import is_utf8
 from engine.kernels.shuffle import merge_to_section
 from engine.mapreduce import progress
 from engine.mapreduce.execution.executor import (
@@ -21,7 +20,6 @@ from engine.mapreduce.execution.hook_runner import HookRunner
 from engine.mapreduce.execution.input_report import SAMPLES_MAX
 from engine.mapreduce.execution.task_output import GroupedOutput, Partition, TaskOutput
 from engine.mapreduce.inputs.blocks import Block
-from engine.mapreduce.inputs.records.record_formats import FORMATS, TEXT
 from engine.mapreduce.job import (
     Job,
     MapFunction,
@@ -166,17 +164,12 @@ class PythonExecutor(Executor):
     def _read_block(self, task: Map, block: Block) -> None:
         reader = self.documents.reader(block.document.format)
         unreadable: dict[int, str] = {}
-        self._check_utf8(block)
         if reader.reading.field:
             records = field_values(self.job, reader, block, self._report, unreadable.__setitem__)
         else:
             records = reader.records(block, unreadable.__setitem__)
         self._map_block(task, block, records, unreadable)
         self._records += len(records)
-
-    def _check_utf8(self, block: Block) -> None:
-        if FORMATS[block.document.format].content == TEXT and not is_utf8(block.data):
-            self._report.note_malformed(block)
 
     def _begin_block(self, task: Map, block: Block, records: int, memory: int) -> None:
         """Prepare to map a block of input that has `records` records.

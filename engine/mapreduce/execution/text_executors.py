@@ -41,7 +41,6 @@ class _TextExecutor(PythonExecutor):
     def _text_of(self, block: Block, separator: bytes = b"\n") -> bytes:
         """Return the text of a block, or with `--field` the text of that field in its records. Add
         the block's records to the count."""
-        self._check_utf8(block)
         reader = self.documents.reader(block.document.format)
         if reader.reading.field:
             text, records = field_text(self.job, reader, block, self._report, separator)
@@ -109,8 +108,6 @@ class IndexExecutor(_TextExecutor):
         """
 
     def _read_block(self, task: Map, block: Block) -> None:
-        if not block.offset and not self.documents.reading.field:
-            self._report.inspect(self.job, block.document.path, block.data)
         name = block.document.display_name or block.document.name
         if name != self._name:
             self._finish_map()
@@ -127,8 +124,6 @@ class IndexExecutor(_TextExecutor):
             raise word_too_long(block.document.path, block.offset + error.offset) from error
         if not self.documents.reading.field:
             self._records += count_lines(text[block.context :])
-            if self._finder.tokenizer.malformed:
-                self._report.note_malformed(block)
 
     def _add(self, add: Callable[[bytes, int], int], text: bytes) -> None:
         position = 0

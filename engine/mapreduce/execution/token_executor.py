@@ -19,7 +19,7 @@ import os
 import re
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from itertools import accumulate
+from itertools import accumulate, pairwise
 
 from engine.errors import UsageError
 from engine.kernels.tokens import PADDING
@@ -42,6 +42,7 @@ from engine.mapreduce.execution.native_executor import (
     word_too_long,
 )
 from engine.mapreduce.inputs.blocks import Block
+from engine.mapreduce.inputs.colour_codes import ESCAPE, without_colours
 from engine.mapreduce.job import Job
 from engine.mapreduce.messages import JobConfig, Map, Reduce, Scanned
 from engine.mapreduce.request import memory_to_fill
@@ -157,13 +158,11 @@ class TokenExecutor(CountExecutor):
         finder.path = block.document.path
         try:
             if self.documents.reading.field:
-                block = self._read_records(task, block)
+                self._read_records(task, block)
             else:
                 self._read_text(task, block)
         except WordTooLong as error:
             raise word_too_long(finder.path, block.offset) from error
-        if finder.tokenizer.malformed:
-            self._report.note_malformed(block)
 
     def _read_text(self, task: Map, block: Block) -> None:
         path = block.document.path
@@ -172,8 +171,6 @@ class TokenExecutor(CountExecutor):
             self._path, self._group = path, self._group_of(task, block)
             if block.offset:
                 self._target = self._parts
-            else:
-                self._report.inspect(self.job, path, block.data)
         if not self._held:
             self._context = self._finder.replaced_context(block.data[: block.context])
         self._held.append(self._finder.tokens(block.data[block.context :]))
@@ -182,10 +179,12 @@ class TokenExecutor(CountExecutor):
         if self._target is not None:
             self._count_held()
 
-    def _read_records(self, task: Map, block: Block) -> Block:
-        """Count the words in `--field` of each record, with each record as a document. Return a
-        copy of the block that holds the extracted text."""
+    def _read_records(self, task: Map, block: Block) -> None:
+        """Count the words in `--field` of each record, with each record as a document."""
         text, ends, values = self._documents_of(block)
+        if self.documents.reading.drops_colours and ESCAPE in text:
+            texts = [without_colours(text[start:end]) for start, end in pairwise([0, *ends])]
+            text, ends = b"".join(texts), list(accumulate(map(len, texts)))
         documents = self._finder.tokens(text, ends)
         if values is None:
             self._add_documents(self._group_of(task, block), documents)
@@ -193,7 +192,6 @@ class TokenExecutor(CountExecutor):
             groups = {value: self._group_of_value(block, value) for value in set(values)}
             for value, tokens in zip(values, documents.split(DOCUMENT_END), strict=False):
                 self._add_documents(groups[value], tokens + DOCUMENT_END)
-        return block._replace(data=text)
 
     def _documents_of(self, block: Block) -> tuple[bytes, Sequence[int], list[str] | None]:
         reader = self.documents.reader(block.document.format)

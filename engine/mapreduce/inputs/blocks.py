@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from engine.errors import JobFailed
 from engine.kernels.lines import count_lines
 from engine.mapreduce.apps.text_job import TextJob, text_option
+from engine.mapreduce.apps.wordcount import WordJob
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.document_counts import PLAIN
 from engine.mapreduce.inputs.input_files import Selection
@@ -75,6 +76,11 @@ class Reading(Record):
     extracts: bool = False
     """True if the job reads the extracted text of documents such as HTML and PDF, and not their raw
     bytes."""
+    drops_colours: bool = False
+    """True if the job finds words with `--extract`, and so removes the colour codes of logs."""
+    drops_syntax: bool = False
+    """True if such a job reads only the strings of JSON files and the cells of CSV files. A pattern
+    of the user's sees these files as they stand."""
     has_text_options: bool = False
     """True if the job accepts the flag `--extract`, so that error messages can suggest it."""
     selection: Selection = Selection()
@@ -93,7 +99,7 @@ class Reading(Record):
     """Called regularly while data is read, to show that the process does not hang."""
     note: Callable[[InputNote], object] = id
     """Callback that receives each observation about the input (`InputNote`) while records are read,
-    such as malformed text. The job's warnings are built from these."""
+    such as a skipped file. The job's warnings are built from these."""
 
 
 def reading_of(job: Job, encoding: str) -> Reading:
@@ -113,8 +119,11 @@ def reading_of(job: Job, encoding: str) -> Reading:
     if batches := takes_batches(job):
         columns = (tuple(job.batch_columns) or columns[0], columns[1])
     joins_step = getattr(getattr(job, "_engine_place", None), "further", None) is not None
+    drops_colours = isinstance(job, WordJob) and text_option(job, "extract")
     return Reading(records, *settings, split_bytes, *columns, batches, joins_step)._replace(
         extracts=records == EXTRACTED or (records in TEXTS and text_option(job, "extract")),
+        drops_colours=drops_colours,
+        drops_syntax=drops_colours and records in TEXTS and not text_option(job, "word_pattern"),
         has_text_options=isinstance(job, TextJob),
         selection=vars(job).get("_engine_selection", Selection()),
         group_field=vars(job).get("_engine_group_field", ""),

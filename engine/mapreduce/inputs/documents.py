@@ -18,10 +18,12 @@ from engine.mapreduce.inputs.decoding.decompression import DamagedInput
 from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.decoding.unpacking import OpenInput, Unpacker
 from engine.mapreduce.inputs.document_counts import (
+    BINARY_FILE,
     DOCUMENTS,
     EMPTY,
     OTHER,
     PLAIN,
+    SKIPPED,
     count_note,
     unreadable_notes,
 )
@@ -36,6 +38,7 @@ from engine.mapreduce.inputs.input_files import HEAD_BYTES, InputFile, is_url
 from engine.mapreduce.inputs.records.record_formats import (
     AUTO,
     BINARY,
+    DATA_TEXTS,
     FORMATS,
     LINES,
     MEMORY_SUFFIXES,
@@ -48,6 +51,7 @@ from engine.mapreduce.inputs.records.record_formats import (
     format_by_text,
     format_suffix,
 )
+from engine.mapreduce.inputs.text_preparation import START_BYTES, TextPreparation
 from engine.mapreduce.messages import InputNote
 from engine.mapreduce.store_url import is_store_url
 from engine.static_typing import TYPE_CHECKING, BinaryIO
@@ -64,10 +68,6 @@ processes:
 * `NOTES`: `InputNote`s, stored in the document's `layout`. They travel as a block so that they are
   counted once, by the task that maps it, however often and wherever the file is decoded.
 """
-FOUND_DOCUMENT = "found document"
-"""Format name of a block that holds a document whose text is not extracted yet, if the document was
-found in a folder or archive. Unlike a `RAW_DOCUMENT`, which the user has named, it is skipped if it
-is unreadable."""
 BUNDLE_BYTES_MAX = 512 << 10
 _UNREADABLE = (UnreadableFile, DamagedFile, DamagedInput)
 
@@ -94,7 +94,7 @@ class DocumentReader:
             from engine.mapreduce.inputs.extraction.kinds import kind_of
 
             self._kind_of = kind_of
-        self._may_skip = self._skips or self._kind_of is not None
+        self.texts = TextPreparation(reading, self.reader)
 
     def reader(self, name: str) -> RecordReader:
         """Return the `RecordReader` for the record format `name`, such as "csv"."""
@@ -163,14 +163,24 @@ class DocumentReader:
                 file_types.check_parquet_supported(entry.path, head)
             return name
         tail = os.pread(file.fileno(), HEAD_BYTES, max(0, entry.size - HEAD_BYTES))
-        if self.reading.encoding not in ("", "utf-8") or self._strips or b"\0" in tail:
+        if self._strips or b"\0" in tail:
             return ""
         if not is_plain_file(entry.path, head) or _is_pairs(entry.path, head):
             return ""
         if self._kind_of and self._kind_of(entry.path, head):
             return ""
         source = self.reader(name).read_from(file, 0, 0)
-        return "" if self._uses_returns(name, source) else name
+        document = self.texts.as_data(Document(entry.path, "", "", name), entry.path, source)
+        if self._uses_returns(name := document.format, source):
+            return ""
+        if self.reading.encoding not in ("", "utf-8"):
+            from engine.mapreduce.inputs.decoding.text_encodings import is_all_utf8, overrides_utf8
+
+            whole = self.reader(name).read_from(file, 0, entry.size)
+            return name if not overrides_utf8(self.reading.encoding) and is_all_utf8(whole) else ""
+        # A job that ends at an unreadable file anyway only needs a quick look.
+        self.texts.check_start(document, source, START_BYTES if self._skips else START_BYTES // 16)
+        return name
 
     def read_range(
         self, entry: InputFile, display_name: str, start: int, end: int, block_bytes: int
@@ -179,10 +189,13 @@ class DocumentReader:
         file."""
         location = entry.source or entry.path
         with open(location, "rb") as file:
-            name = self.format_of(location, os.pread(file.fileno(), HEAD_BYTES, 0))
-            base_name = os.path.basename(entry.path)
-            document = Document(entry.path, base_name, display_name, name, "utf-8", location)
-            yield from self.reader(name).read_range(document, file, start, end, block_bytes)
+            head = os.pread(file.fileno(), HEAD_BYTES, 0)
+            names = (entry.path, os.path.basename(entry.path), display_name)
+            document = Document(*names, self.format_of(location, head), "utf-8", location)
+            whole = self.reader(document.format).read_from(file, 0, 0)
+            document = self.texts.as_data(document, entry.path, whole)
+            reader = self.reader(document.format)
+            yield from reader.read_range(document, file, start, end, block_bytes)
 
     # --- any file ---
 
@@ -237,7 +250,7 @@ class DocumentReader:
             elif name == NOTES:
                 for note in block.document.layout:
                     self.reading.note(InputNote(*note))
-            elif name in (RAW_DOCUMENT, FOUND_DOCUMENT):
+            elif name == RAW_DOCUMENT:
                 for raw in self._extractor.split(block, self.reading.note):
                     yield from self._extract(raw, size)
             else:
@@ -274,17 +287,17 @@ class DocumentReader:
                     blocks = self._read_member(found, names, size, notes)
                 else:
                     blocks = read_input(found)
-                yield from self._skipping(found, blocks, notes) if self._may_skip else blocks
+                yield from self._skipping(found, blocks, notes) if self._skips else blocks
                 has_begun = True
                 if notes:
                     yield notes.take()
         except _UNREADABLE as error:
-            if self._leaves_out(error, is_named=self._is_named(names[0]), has_begun=has_begun):
+            if self._skips or (_is_program(error) and not self._is_named(names[0])):
                 notes += self._notes_of(names[0], error, has_begun=has_begun)
             elif isinstance(error, DamagedInput):
                 raise unpacker.damaged(names[0], error) from error
             elif isinstance(error, UnreadableFile):
-                raise UnreadableFile(self._with_advice(error)) from error
+                raise self._with_advice(error) from error
             else:
                 raise
         if notes:
@@ -297,47 +310,31 @@ class DocumentReader:
         pattern."""
         return self.reading.named_inputs is None or path in self.reading.named_inputs
 
-    def _leaves_out(self, error: Exception, *, is_named: bool, has_begun: bool = False) -> bool:
-        """Return whether the job skips a file with this error, instead of failing.
-
-        With `--skip-unreadable`, it always does. Without that flag, all of these must hold:
-
-        * The job extracts text from documents.
-        * The user has not named the file directly (`is_named`).
-        * The file is unsupported, encrypted, over a limit, or a damaged document such as a docx
-          file.
-        * None of its records can have been yielded yet (`has_begun`, or PartlyUnreadable).
-          Otherwise the result would depend on the number of workers, which decides how much is read
-          before an error.
-        """
-        return self._skips
-
     def _skipping(
         self, found: OpenInput, blocks: Iterable[Block], notes: _Notes
     ) -> Iterator[Block]:
-        """Yield the blocks of a document. If reading it fails and the job may skip the document,
-        stop, and add the reason to `notes`."""
+        """Yield the blocks of a document. If reading it fails, stop, and add the reason to
+        `notes`."""
         has_begun = False
         try:
             for block in blocks:
                 yield block
                 has_begun = True
         except _UNREADABLE as error:
-            is_named = not found.member and self._is_named(found.path)
-            if not self._leaves_out(error, is_named=is_named, has_begun=has_begun):
-                raise
             notes += self._notes_of(found.path, error, has_begun=has_begun)
 
     def _skip_member(self, notes: _Notes, path: str, error: Exception) -> None:
         """Record in `notes` that an unreadable member of an archive is skipped, or raise its error
         if the job may not skip it."""
-        if not self._leaves_out(error, is_named=False):
+        if not self._skips and not _is_program(error):
             raise error
         notes += self._notes_of(path, error)
 
     def _notes_of(self, path: str, error: Exception, *, has_begun: bool = False) -> list[InputNote]:
         """Return the `InputNote`s which report that a file was skipped, or only partly read,
         because of `error`."""
+        if _is_program(error):
+            return _binary_notes(path)
         reason, kind = "damaged", ""
         if isinstance(error, UnreadableFile):
             path, reason, kind = error.name or path, error.reason, error.kind
@@ -345,24 +342,24 @@ class DocumentReader:
             return [InputNote(PARTLY_READ, path, 1, detail=reason)]
         return [*unreadable_notes(path, reason, kind or OTHER)]
 
-    def _with_advice(self, error: UnreadableFile) -> str:
-        """Return the message of the error for an unreadable file, extended by the flags or settings
-        with which this job could read or skip the file."""
-        if error.name:  # the extractor has added them
-            return str(error)
+    def _with_advice(self, error: UnreadableFile) -> UnreadableFile:
+        """Return the error for an unreadable file, extended by the flags or settings with which
+        this job could read or skip the file."""
+        if error.name:  # it has them already
+            return UnreadableFile(str(error))
         text = str(error).removesuffix(".")
         if error.kind and self.reading.records in TEXTS and not self.reading.field:
             own = 'records = "documents"'
             how = "--extract or `engine count`" if self.reading.has_text_options else own
             text = text.removesuffix(file_types.AS_TEXT) + f"read its text with {how}"
-        return f"{text}, or leave it out with {file_types.FLAGS_THAT_LEAVE_OUT}."
+        return UnreadableFile(f"{text}, or leave it out with {file_types.FLAGS_THAT_LEAVE_OUT}.")
 
     # --- documents ---
 
     def _unpacker(self, notes: _Notes | None = None, bundle_bytes: int = 0) -> Unpacker:
         reading, notes = self.reading, _Notes() if notes is None else notes
         settings = (reading.scratch, reading.beat, bundle_bytes, reading.selection, notes.append)
-        skip = partial(self._skip_member, notes) if self._may_skip else None
+        skip = partial(self._skip_member, notes)
         return Unpacker(
             *settings, keeps_documents=bool(self._kind_of), skip=skip, threads=self.threads
         )
@@ -393,6 +390,10 @@ class DocumentReader:
             return None
         if self._kind_of and self._kind_of(names[0], data):
             return None
+        if self.texts.data_kind and self.texts.data_kind(names[0], data):
+            return None
+        if self._skips and self.texts.may_refuse(data):
+            return None
         document = tuple.__new__(Document, (*names, name, "utf-8", "", (), PLAIN))
         return tuple.__new__(Block, (document, data, 0, len(data), 1, 0))
 
@@ -411,7 +412,11 @@ class DocumentReader:
         name = self.format_of(typed_name, head)
         if FORMATS[name].content == TEXT and not is_raw:
             path = found.inner_path or found.path
-            if self._kind_of and (kind := found.kind or self._kind_of(path, head)):
+            kind = (found.kind or self._kind_of(path, head)) if self._kind_of else ""
+            if kind in ("", BINARY_FILE) and self._is_left_out_as_binary(found, path, head):
+                notes += _binary_notes(found.path)
+                return
+            if kind and kind != BINARY_FILE:
                 yield from self._cut_raw(found, names, kind, size, notes)
                 return
             if not head and self.counts_documents:
@@ -424,9 +429,8 @@ class DocumentReader:
             elif _is_pairs(found.path, head):
                 advice = 'read it with a job that has records = "pairs"'
                 raise file_types.unsupported(found.path, "a file of pairs", advice)
-            yield from self._read_text(
-                Document(*names, name, encoding, "", (), PLAIN), source, size, notes.append
-            )
+            document = self.texts.as_data(Document(*names, name, encoding), path, source)
+            yield from self._read_text(document, source, size, notes.append)
             return
         if name == "parquet":
             file_types.check_parquet_supported(found.path, head)
@@ -436,12 +440,30 @@ class DocumentReader:
         else:
             yield from reader.read_stream(document, source, size)
 
+    def _is_left_out_as_binary(self, found: OpenInput, path: str, head: bytes) -> bool:
+        """Return whether a file is skipped because it has no text. A file that the user has named
+        is skipped only if it is a picture or the like, as the shell's `*` finds them."""
+        if not file_types.is_binary(head) and not head.startswith(file_types.MAIL_INDEX):
+            return False
+        from engine.mapreduce.inputs.decoding.text_encodings import detect_encoding
+
+        file_types.check_supported(found.path, head)
+        if detect_encoding(head, self.reading.encoding).startswith(("utf-16", "utf-32")):
+            return False
+        if found.member or not self._is_named(found.path) or not file_types.is_binary(head):
+            return True
+        from mimetypes import MimeTypes
+
+        media_type = MimeTypes().guess_file_type(path)[0] or ""
+        return media_type.startswith(("image/", "audio/", "video/", "font/"))
+
     def _read_text(
         self, document: Document, source: Source, size: int, note: Callable[[InputNote], object]
     ) -> Iterator[Block]:
+        self.texts.check_start(document, source)
         if self._uses_returns(document.format, source):
             source = Source(b"", (piece.replace(b"\r", b"\n") for piece in source))
-        if self._strips:
+        if self._strips and document.kind not in DATA_TEXTS:
             from engine.mapreduce.inputs.gutenberg import strip_licence
 
             def add_kind(one: InputNote) -> None:
@@ -502,16 +524,13 @@ class DocumentReader:
 
         return Extractor(self.reading)
 
-    def check_packages(self, inputs: Iterable[InputFile]) -> None:
-        """Raise UsageError if extracting the text of an input needs a package that is not
-        installed. Inputs are judged by their names and first bytes."""
-        if self._kind_of:
-            from engine.mapreduce.inputs.extraction import kinds
+    def check_listed(self, inputs: Iterable[InputFile]) -> None:
+        """Raise UnreadableFile if the name of an input already shows that the job would end at
+        it."""
+        if self._kind_of and not self._skips:
+            from engine.mapreduce.inputs.early_refusals import check_listed
 
-            if any(map(kinds.missing_package, kinds.KINDS)):
-                for path, kind in kinds.listed_kinds(inputs):
-                    if kind:
-                        kinds.check_installed(path, kind)
+            check_listed(inputs, self._with_advice)
 
     def close(self) -> None:
         """Stop the helper process that extracts text from documents. It starts again when it is
@@ -522,9 +541,7 @@ class DocumentReader:
     def _cut_raw(
         self, file: OpenInput, names: tuple[str, str, str], kind: str, size: int, notes: _Notes
     ) -> Iterator[Block]:
-        # The messages of a mailbox are like the members of an archive.
-        is_named = not file.member and self._is_named(file.path) and kind != "mbox"
-        raw = Document(*names, RAW_DOCUMENT if is_named else FOUND_DOCUMENT, "", "", (), kind)
+        raw = Document(*names, RAW_DOCUMENT, "", "", (), kind)
         for found in self._extractor.cut(raw, file.source, notes.append):
             if isinstance(found, Source):
                 yield from self._read_text(self._as_text(raw), found, size, notes.append)
@@ -535,8 +552,10 @@ class DocumentReader:
         raw, note = block.document, self.reading.note
         try:
             text = self._extractor.text_of(block, note)
+            if self._skips:
+                self.texts.check_start(self._as_text(raw), Source(text), len(text) + 1)
         except UnreadableFile as error:
-            if not self._leaves_out(error, is_named=raw.format == RAW_DOCUMENT):
+            if not self._skips:
                 raise
             return self.expand([_Notes(self._notes_of(raw.path, error)).take()], size)
         return self._read_text(self._as_text(raw), Source(text), size, note) if text else ()
@@ -556,6 +575,14 @@ class _Notes(list[InputNote]):
         block = Block(Document("", "", "", NOTES, "", "", tuple(self)), b"", 0, 0, 0)
         self.clear()
         return block
+
+
+def _is_program(error: Exception) -> bool:
+    return isinstance(error, UnreadableFile) and error.reason == file_types.PROGRAM
+
+
+def _binary_notes(path: str) -> list[InputNote]:
+    return [count_note(BINARY_FILE, SKIPPED), InputNote(NO_TEXT, path, 1, detail=BINARY_FILE)]
 
 
 def _is_pairs(path: str, head: bytes) -> bool:

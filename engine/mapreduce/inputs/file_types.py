@@ -6,7 +6,7 @@ download that has failed.
 
 from __future__ import annotations
 
-from engine.errors import JobFailed, UsageError
+from engine.errors import EngineError, JobFailed, UsageError
 from engine.mapreduce.inputs.input_files import COMPRESSED_SUFFIXES, HEAD_BYTES
 from engine.static_typing import Callable, Sequence
 
@@ -48,6 +48,8 @@ ZIPPED_DOCUMENTS = (".docx", ".pptx", ".xlsx", ".odt", ".odp", ".ods", ".epub")
 """Suffixes of documents that are stored as zip files."""
 MARKDOWN_SUFFIXES = (".md", ".markdown", ".mdown", ".mkd", ".mdx", ".rmd", ".qmd")
 LATEX_SUFFIXES = (".tex", ".latex", ".ltx")
+MAIL_INDEX = b"// <!-- <mdb:mork:"
+"""First bytes of the index beside each mailbox of Thunderbird. It is skipped like a binary file."""
 OLD_OFFICE = b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1"
 """First bytes of .doc, .xls and .ppt, and of the newer formats if they have a password."""
 
@@ -61,6 +63,8 @@ FLAGS_THAT_LEAVE_OUT = "--exclude or --skip-unreadable"
 AS_PARQUET = 'name its column with --field (in a job of your own, set records = "parquet")'
 TO_PARQUET = "convert it to Parquet, for example with {} and pyarrow.parquet.write_table"
 PARQUET = "a Parquet file"
+PROGRAM = "a program"
+"""The `reason` of an UnreadableFile that has no text, and is skipped like other binary files."""
 _PDF, _DOCX, _EPUB = "a PDF document", "a Word document", "an e-book (EPUB)"
 _ODT, _PPTX = "an OpenDocument text", "a PowerPoint presentation"
 _EXTRACTED = {_PDF: "PDF", _DOCX: "docx", _EPUB: "EPUB", _ODT: "odt", _PPTX: "pptx"}
@@ -88,8 +92,7 @@ UNSUPPORTED: tuple[tuple[tuple[bytes, ...], str, str], ...] = (
 )
 """The formats that cannot be read as plain text, as (magic numbers, description, advice).
 
-Images and executables are not listed, and so cause no error: a directory of web pages usually has
-some, and they add few words.
+Pictures and programs are not listed: they have no text, and are skipped as binary files.
 """
 UNSUPPORTED_IF_BINARY: tuple[tuple[tuple[bytes, ...], str, str], ...] = (
     ((b"ORC",), "an ORC file", TO_PARQUET.format("pyarrow.orc.read_table")),
@@ -121,7 +124,6 @@ description, advice)."""
 _PACKED = (*ZIP, *(prefix for prefixes in COMPRESSED.values() for prefix in prefixes))
 _NOT_TEXT = (*_PACKED, *UTF16_MARKS, *(prefix for row in UNSUPPORTED for prefix in row[0]))
 _NOT_TEXT_STARTS = frozenset(prefix[:2] for prefix in _NOT_TEXT)
-_MARKUP_SUFFIXES = frozenset((*MARKDOWN_SUFFIXES, *LATEX_SUFFIXES))
 _ARCHIVE_SUFFIXES = (".zip", *TAR_SUFFIXES)
 _PACKED_SUFFIXES = frozenset((*COMPRESSED_SUFFIXES, *TAR_SUFFIXES, *UNSIGNED))
 _PACKED_ENDS = frozenset(suffix[-3:] for suffix in _PACKED_SUFFIXES)
@@ -156,13 +158,20 @@ class UnreadableFile(UsageError):
 
 
 class PartlyUnreadable(UnreadableFile):
-    """Raised for a file that turns out to be unreadable after the job may already have processed
-    some of its records."""
+    pass
 
 
 class DamagedFile(JobFailed):
     """Raised for a damaged or incomplete file. With `--skip-unreadable`, the job skips the file
     instead of failing."""
+
+
+SKIPPABLE: dict[str, type[EngineError]] = {"unreadable": UnreadableFile, "damaged": DamagedFile}
+"""The errors after which a job keeps its finished work, by their `Failed.reason`."""
+RESUME_ADVICE = (
+    "engine: the finished work is kept; to use it, add --resume as well as --skip-unreadable, "
+    "--replace-invalid or --encoding."
+)
 
 
 def is_plain_text(data: bytes) -> bool:
@@ -187,12 +196,6 @@ def is_plain_file(path: str, data: bytes) -> bool:
 
 def _suffix(path: str) -> str:
     return path[path.rfind(".") :].partition("#")[0].lower()  # see `format_suffix`
-
-
-def has_name_of_markup(path: str) -> bool:
-    """Return whether a file has the suffix of Markdown or LaTeX, two formats whose content may
-    begin like plain prose."""
-    return not path.endswith(".txt") and _suffix(without_compression(path)) in _MARKUP_SUFFIXES
 
 
 def _has_controls(data: bytes) -> bool:
@@ -232,8 +235,13 @@ def is_unknown_binary(data: bytes) -> bool:
 
 
 def is_binary(data: bytes) -> bool:
-    """Return whether a file that begins with `data` has NUL bytes and other control characters."""
-    return data.find(0, 0, HEAD_BYTES) >= 0 and _has_controls(data)
+    """Return whether a file that begins with `data` has NUL bytes and other control characters,
+    and is not a text with a few of these, as a log may be."""
+    head = data[:HEAD_BYTES]
+    if 0 not in head or not _has_controls(head):
+        return False
+    text = head.translate(None, b"\0" + _CONTROLS).decode("utf-8", "replace")
+    return 16 * len(text.replace("\ufffd", "").encode()) < 15 * len(head)
 
 
 def is_packed(path: str, data: bytes) -> bool:
@@ -328,7 +336,7 @@ def check_zip_supported(path: str, names: Sequence[str], read: Callable[[str], b
     if any(name.endswith(".iwa") for name in names):
         raise unsupported(path, "a Pages, Numbers or Keynote document", AS_TEXT)
     if "META-INF/MANIFEST.MF" in names or "AndroidManifest.xml" in names:
-        raise unsupported(path, "a program", LEAVE_OUT)
+        raise UnreadableFile(f"{path} is a program, not a text file; {LEAVE_OUT}.", PROGRAM)
 
 
 def unsupported(path: str, what: str, advice: str) -> UnreadableFile:

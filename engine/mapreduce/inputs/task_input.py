@@ -79,9 +79,16 @@ class TaskInput:
             size = _block_size(task, self.documents.reading)
             yield from self._counted(self.documents.expand(blocks, size))
         else:
-            entry, span = _input_of(task), (task.start, task.end)
-            yield from self.documents.read_range(entry, task.display_name, *span, block_bytes)
+            yield from self._counted(self._read_range(task, block_bytes))
         check_unchanged(task.path, task.identity)
+
+    def range_blocks(self, task: Map, block_bytes: int) -> Iterator[Block]:
+        """Yield the blocks of a byte range, without counting its document."""
+        return map(self.documents.texts.prepare, self._read_range(task, block_bytes))
+
+    def _read_range(self, task: Map, block_bytes: int) -> Iterator[Block]:
+        entry, span = _input_of(task), (task.start, task.end)
+        return self.documents.read_range(entry, task.display_name, *span, block_bytes)
 
     def count_range(self, task: Map) -> None:
         """Count the uncompressed text file of `task` as one document for the job's summary. Of the
@@ -94,14 +101,14 @@ class TaskInput:
             self.documents.reading.note(count_note(PLAIN, READ))
 
     def _counted(self, blocks: Iterator[Block]) -> Iterator[Block]:
-        """Pass on `blocks`, and at the end report how many documents begin in them, for the job's
-        summary."""
+        """Yield `blocks` ready for the job, and at the end report how many documents begin in them,
+        for the job's summary."""
         counts: dict[str, int] = {}
         for block in blocks:
             if not block.offset and block.size:
                 kind = block.document.kind
                 counts[kind] = counts.get(kind, 0) + 1
-            yield block
+            yield self.documents.texts.prepare(block)
         for kind, count in counts.items() if self.documents.counts_documents else ():
             self.documents.reading.note(count_note(kind, READ, count))
 

@@ -15,6 +15,7 @@
         pages                       progress of the workers
         state                       values that the job's program has set
         published                   names of the old and new outputs, once publishing has begun
+        refused                     the job ended at an unreadable input; a new one may replace it
 
 Only the coordinator renames files. Publishing can be repeated: if a coordinator dies halfway, the
 next one finds each output file (*part*) either in `.job/parts` or already in place. The journal's
@@ -92,10 +93,11 @@ class OutputDirectory:
         self.pages_path = os.path.join(self.job_path, "pages")
         self.state_path = os.path.join(self.job_path, "state")
         self._published_path = os.path.join(self.job_path, "published")
+        self._refused_path = os.path.join(self.job_path, "refused")
         self.created = False
         self.interrupted = False
-        """True from the start of publishing until its end. If the job stops in between, the journal
-        must be kept for a resume."""
+        """True from the start of publishing until its end, and after `keep_after_refusal`. If the
+        job stops then, the journal must be kept for a resume."""
         self.has_plan = False
         """True once the job has started and its plan is in the journal."""
         self.has_started_over = False
@@ -121,6 +123,7 @@ class OutputDirectory:
             # Check again: another job may have ended here before we got the lock.
             manifest, journal = self._check_contents(force, resume)
             if resume and self.has_job():
+                unlink_if_exists(self._refused_path)
                 return "resume"
             if manifest and resume:
                 self.release()
@@ -130,6 +133,16 @@ class OutputDirectory:
             self._unlock()
             raise
         return "fresh"
+
+    def keep_after_refusal(self) -> None:
+        """Keep the work of a job that has ended at an unreadable input. It can be resumed, but a
+        new job needs no `--force`."""
+        self.interrupted = True
+        open(self._refused_path, "wb").close()
+
+    def was_refused(self) -> bool:
+        """Return whether the directory has the work that `keep_after_refusal` has kept."""
+        return os.path.exists(self._refused_path)
 
     def has_job(self) -> bool:
         """Return whether a job has begun here and not ended. It saves its inputs before it writes
@@ -158,6 +171,8 @@ class OutputDirectory:
                     "or replace it with --force."
                 )
             DirectoryLock(self.job_path).close()  # RefusedError if the job still runs
+            if self.was_refused():
+                return manifest, journal
             raise RefusedError(
                 f"{self.path} holds a job that was killed: finish it with --resume, "
                 "or start over with --force."

@@ -22,7 +22,12 @@ from typing import Any
 
 from engine.errors import EngineError, JobFailed, RefusedError
 from engine.mapreduce.finished_output import check_same_job, finished_summary
-from engine.mapreduce.outputs.output_committer import SCRATCH_PREFIX, STEPS, read_manifest
+from engine.mapreduce.outputs.output_committer import (
+    SCRATCH_PREFIX,
+    STEPS,
+    OutputDirectory,
+    read_manifest,
+)
 from engine.mapreduce.outputs.output_formats import measure_file
 from engine.mapreduce.request import Request, Summary
 from engine.mapreduce.sinks.sink import Sink
@@ -52,7 +57,8 @@ def run_staged(request: Request, run_job: Callable[[Request], Summary]) -> Summa
     request = sink.prepare(request)
     with _locked_staging(request, sink) as folder:
         out, force_path = os.path.join(folder, "out"), os.path.join(folder, "force")
-        if not request.resume and os.path.exists(os.path.join(out, STEPS, FAILED)):
+        has_failed = os.path.exists(os.path.join(out, STEPS, FAILED))
+        if not request.resume and (has_failed or OutputDirectory(out).was_refused()):
             _discard(out)
         has_begun = os.path.isdir(out)
         if has_begun and not request.force and not request.resume:

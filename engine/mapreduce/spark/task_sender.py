@@ -9,6 +9,7 @@ from time import monotonic
 from typing import Any
 
 from engine.errors import EngineError, JobFailed
+from engine.mapreduce.inputs.file_types import SKIPPABLE
 from engine.mapreduce.inputs.remote.program_settings import fsspec_settings
 from engine.mapreduce.messages import INPUT_ERRORS
 from engine.mapreduce.request import MEMORY_BYTES, Request
@@ -98,7 +99,7 @@ class TaskSender:
 
 
 def _job_failed(failure: Failure) -> EngineError:
-    error = INPUT_ERRORS.get(failure.reason, JobFailed)(failure.text)
+    error = (INPUT_ERRORS | SKIPPABLE).get(failure.reason, JobFailed)(failure.text)
     if failure.detail:
         error.add_note(failure.detail)
     return error

@@ -245,8 +245,8 @@ class _Tasks:
                 text = error.text.replace("--scratch", "SPARK_LOCAL_DIRS of Spark's workers")
                 raise RuntimeError(text) from None
             text, detail = map(self._archive.restore_paths, (error.text, error.detail))
-            if error.reason == "usage":  # the driver may well have the missing package
-                text = text.replace("; install it", "; install it for Spark's executors")
+            if error.reason in ("usage", "unreadable"):  # the driver may have the missing package
+                text = text.replace("install it with", "install it for Spark's executors with")
             failure = Failure(text, detail, error.reason)
         except ConnectionFailed:
             raise  # another attempt may reach the storage

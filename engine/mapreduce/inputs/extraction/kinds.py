@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import re
 from functools import cache
 
-from engine.errors import UsageError
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.document_counts import BINARY_FILE
 from engine.mapreduce.inputs.input_files import HEAD_BYTES, InputFile, is_url
-from engine.mapreduce.inputs.records.record_formats import RECORD_BYTES_MAX, format_suffix
+from engine.mapreduce.inputs.records.record_formats import (
+    CSV_TEXT,
+    JSON_TEXT,
+    RECORD_BYTES_MAX,
+    format_suffix,
+)
 from engine.record import Record
 from engine.static_typing import Iterable, Iterator
 
@@ -58,6 +63,7 @@ _WITH_PICTURES = 512 << 20
 HTML, XML, PDF, SUBTITLES = "HTML", "XML", "PDF", "subtitles"
 MEDIAWIKI, WARC, WET = "MediaWiki", "WARC", "WET"
 MARKDOWN, MAIL, MBOX, MHTML = "Markdown", "mail", "mbox", "MHTML"
+NOTEBOOK, LATEX = "notebook", "LaTeX"
 KINDS = {
     HTML: Kind("web_pages:page_text", ("resiliparse",)),
     XML: Kind("xml_text:xml_file_text", (), 5),
@@ -73,6 +79,8 @@ KINDS = {
         5,
         sections="markdown_sections:sections",
     ),
+    NOTEBOOK: Kind("notebook:notebook_text", ("pyromark", "resiliparse"), 10, _WITH_PICTURES),
+    LATEX: Kind(""),  # see `check_installed`
     MAIL: Kind("mail:mail_text", (), 10),
     MHTML: Kind("mail:mail_text", (), 10),
     MBOX: Kind("", cut="mail:messages"),
@@ -86,8 +94,8 @@ KINDS = {
     WET: Kind("", ("fastwarc",), cut="warc:pages"),
 }
 ASSET = "web asset"
-"""The name of the kind for scripts, style sheets and SVG drawings that accompany web pages. Such
-files are skipped."""
+"""The name of the kind for SVG drawings, and for the scripts and style sheets that a browser has
+saved with a page. Such files are skipped."""
 WITHOUT_TEXT = (BINARY_FILE, ASSET)
 
 
@@ -139,11 +147,13 @@ _BY_SUFFIX = {
     **dict.fromkeys((".html", ".htm", ".xhtml", ".shtml"), HTML),
     **dict.fromkeys((".xml", ".tei", ".nxml", ".fb2"), XML),
     **dict.fromkeys((".srt", ".vtt", ".ass", ".ssa"), SUBTITLES),
-    **dict.fromkeys((".css", ".js", ".mjs", ".svg"), ASSET),
+    **dict.fromkeys(file_types.LATEX_SUFFIXES, LATEX),
     **dict.fromkeys(file_types.MARKDOWN_SUFFIXES, MARKDOWN),
     **dict.fromkeys((".eml", ".emlx"), MAIL),
     **dict.fromkeys((".mht", ".mhtml"), MHTML),
     **dict.fromkeys((".mbox", ".mbx"), MBOX),
+    ".svg": ASSET,
+    ".ipynb": NOTEBOOK,
     ".pdf": PDF,
     ".epub": "EPUB",
     ".docx": "docx",
@@ -153,15 +163,22 @@ _BY_SUFFIX = {
     ".wet": WET,
 }
 _BINARY_KINDS = (PDF, "EPUB", "docx", "odt", "pptx", WARC, WET)
-_TRUSTED_NAMES = (HTML, SUBTITLES, ASSET, MARKDOWN, MAIL, MBOX, MHTML)
+_TRUSTED_NAMES = (HTML, SUBTITLES, ASSET, MARKDOWN, MAIL, MBOX, MHTML, NOTEBOOK, LATEX)
 """The kinds of documents for which the file's suffix alone decides, because their content can begin
 like any plain text."""
-_FIRST_BYTES = frozenset(b"<%W[/01\xef \t\r\n")
+_FIRST_BYTES = frozenset(b"<%W[{\\/01\xef \t\r\n")
 """The bytes with which a file must begin if its kind can be recognized by its content. For any
 other first byte, the patterns in `_BY_CONTENT` are not tried."""
 _CODE = rb"\bfunction\b ?\w* ?\(|\{\s*[\w-]++ ?:"
 """Pattern that recognizes a script or a style sheet: it matches a JavaScript function, or the
 beginning of a CSS rule."""
+_PAGE_FOLDERS = ("_files", "_fichiers", "-Dateien")
+_STRING = rb'"(?:[^"\\\n]|\\.)*+"'
+_JSON = rb'(?:\xef\xbb\xbf)?(?:[\[\s]*+\{\s*%b\s*:|\s*\[[\[\s]*+%b\s*(?:,\s*"|\]\s*$))' % (
+    _STRING,
+    _STRING,
+)
+"""Pattern for the beginning of a JSON object, or of an array of objects or strings."""
 _PROLOG = rb"(?:\s|<\?.*?\?>|<!--.*?-->)*+"
 _BY_CONTENT = (
     (PDF, rb"%PDF-"),
@@ -169,7 +186,9 @@ _BY_CONTENT = (
     (MEDIAWIKI, _PROLOG + rb"<mediawiki[\s>]"),
     (HTML, _PROLOG + rb"(?i:<!doctype\s+html|<(?:html|head|body)[\s>])"),
     (ASSET, _PROLOG + rb"<(?:!DOCTYPE\s+)?svg[\s>]"),
-    (BINARY_FILE, rb"// <!-- <mdb:mork:"),  # the index beside each mailbox of Thunderbird
+    (BINARY_FILE, file_types.MAIL_INDEX),
+    (NOTEBOOK, rb'\{\s*"cells":\s*\[\s*\{[^\[]*"cell_type":'),
+    (LATEX, rb"(?:\s|%[^\n]*+)*+\\documentclass[\[{]"),
     (XML, rb"\s*<\?xml\s"),
     (SUBTITLES, rb"WEBVTT\s|\s*\[Script Info\]|\s*\d+\s+\d+:\d\d:\d\d[,.]\d+ *-->"),
 )
@@ -210,10 +229,9 @@ def mail_kind(head: bytes) -> str:
     return ""
 
 
-def _kind_by_name(name: str) -> str:
-    kind = _BY_SUFFIX.get(format_suffix(name), "")
-    # Markdown is readable as plain text, so a missing package causes only a warning.
-    return "" if kind == MARKDOWN and missing_package(kind) else kind
+def kind_by_name(name: str) -> str:
+    """Return the kind of document that the suffix of a file suggests, or ""."""
+    return _BY_SUFFIX.get(format_suffix(name), "")
 
 
 def kind_of(name: str, head: bytes) -> str:
@@ -227,12 +245,12 @@ def kind_of(name: str, head: bytes) -> str:
     if head.startswith(file_types.OLD_OFFICE):  # also if it is named .docx
         return BINARY_FILE
     is_txt = name.endswith(".txt")
-    named = "" if is_txt else _kind_by_name(name)
+    named = "" if is_txt else kind_by_name(name)
     if head.find(0, 0, HEAD_BYTES) >= 0 and not head.startswith((b"%PDF-", b"WARC/")):
-        from engine.mapreduce.inputs.decoding.text_encodings import detect_encoding
+        from engine.text_decoding import unicode_encoding
 
         head = head[:HEAD_BYTES]
-        if (encoding := detect_encoding(head, "")) != "utf-8":
+        if (encoding := unicode_encoding(head)) != "utf-8":
             head = head.decode(encoding, "ignore").encode()
         elif file_types.is_binary(head) and named not in _BINARY_KINDS:
             return BINARY_FILE
@@ -242,7 +260,7 @@ def kind_of(name: str, head: bytes) -> str:
         and (found := _content_pattern().match(head, 0, HEAD_BYTES))
     ):
         kind = _BY_CONTENT[(found.lastindex or 0) - 1][0]
-        has_raw_html = named == MARKDOWN and kind in (HTML, XML, ASSET)
+        has_raw_html = named == MARKDOWN and kind in (HTML, XML, ASSET, LATEX)
         return named if has_raw_html or (kind, named) in ((XML, HTML), (WARC, WET)) else kind
     if is_txt:
         return ""
@@ -258,18 +276,29 @@ def kind_of(name: str, head: bytes) -> str:
 
 
 def _is_saved_asset(name: str, head: bytes) -> bool:
-    """Return whether a file is a script or style that a browser has saved under an unusual name.
-
-    Examples are `lib.js.download`, and `load.php` in the folder `Page_files`.
-    """
-    if (suffix := format_suffix(name)) == ".txt":
-        return False
+    """Return whether a file is a script or style in the folder, such as `Page_files`, that a
+    browser has saved beside a page. Examples are `lib.js.download` and `load.php`."""
     folder, _, base = name.rpartition("/")
-    if base.rpartition(".")[0].endswith((".js", ".css")):
+    if not folder.endswith(_PAGE_FOLDERS):
+        return False
+    page = next(folder.removesuffix(end) for end in _PAGE_FOLDERS if folder.endswith(end))
+    if os.path.isdir(folder) and not any(os.path.exists(page + end) for end in (".htm", ".html")):
+        return False
+    if not {"js", "mjs", "css"}.isdisjoint(base.split(".")[1:]):
         return True
-    is_in_saved_page = folder.endswith(("_files", "_fichiers", "-Dateien"))
-    is_in_saved_page &= "." not in base or suffix in (".php", ".aspx", ".axd")
-    return is_in_saved_page and re.search(_CODE, head[:HEAD_BYTES]) is not None
+    may_be_code = "." not in base or format_suffix(name) in (".php", ".aspx", ".axd")
+    return may_be_code and re.search(_CODE, head[:HEAD_BYTES]) is not None
+
+
+def data_kind(name: str, head: bytes) -> str:
+    """Return `JSON_TEXT` or `CSV_TEXT` for such a file, whose text begins with `head`, or ""."""
+    suffix = "" if name.endswith(".txt") else format_suffix(name)
+    if suffix in (".csv", ".tsv"):
+        return CSV_TEXT
+    is_json = suffix in (".json", ".jsonl", ".ndjson")
+    if is_json or (head[:1] in b"{[\xef \t\r\n" and re.match(_JSON, head[:HEAD_BYTES])):
+        return JSON_TEXT
+    return ""
 
 
 def listed_kinds(inputs: Iterable[InputFile]) -> Iterator[tuple[str, str]]:
@@ -283,7 +312,7 @@ def listed_kinds(inputs: Iterable[InputFile]) -> Iterator[tuple[str, str]]:
     for entry in inputs:
         if entry.path.endswith(".txt"):
             continue
-        named, head = _kind_by_name(entry.path), None
+        named, head = kind_by_name(entry.path), None
         if not is_url(entry.source) and not (entry.is_stream and not entry.source):
             try:
                 with open(entry.source or entry.path, "rb", buffering=0) as file:
@@ -307,7 +336,10 @@ def has_slow_documents(options: Iterable[tuple[str, str]], inputs: Iterable[Inpu
 def extraction_variant() -> str:
     """Return a text that differs between two installations of one release if they extract different
     text from the same document, as they do with and without the extra `text`."""
-    return f"without {package}" if (package := missing_package(MARKDOWN)) else "complete"
+    from importlib.util import find_spec
+
+    packages = {"icu4py", *(name for kind in KINDS.values() for name in kind.packages)}
+    return " ".join(sorted(filter(find_spec, packages)))
 
 
 # --- packages ------------------------------------------------------------------------------------
@@ -331,11 +363,23 @@ def install_command_for(kind: str) -> str:
     return install_command(*(one for one in PACKAGES["text"] if one.startswith(packages)))
 
 
-def check_installed(path: str, kind: str) -> None:
-    """Raise UsageError if a package is missing that is needed to extract the document at `path`,
-    whose kind is `kind`."""
-    if package := missing_package(kind):
-        from engine.extras import install_advice
+def is_unavailable(kind: str) -> bool:
+    """Return whether this installation cannot extract a kind of document."""
+    return kind == LATEX or bool(missing_package(kind))
 
-        advice = install_advice("text")
-        raise UsageError(f"{path} cannot be read as {kind} without {package}; {advice}")
+
+def check_installed(path: str, kind: str) -> None:
+    """Raise UnreadableFile if this installation cannot extract the document at `path`, whose kind
+    is `kind`."""
+    if not is_unavailable(kind):
+        return
+    leave_out = f"leave it out with {file_types.FLAGS_THAT_LEAVE_OUT}"
+    if kind == LATEX:
+        advice = "convert it with `pandoc -t plain`, count it as it stands with --no-extract"
+        message = f"{path} is LaTeX, whose commands are no words; {advice}, or {leave_out}."
+        raise file_types.UnreadableFile(message, kind, kind, path)
+    from engine.extras import install_advice
+
+    reason = f"needs the package {missing_package(kind)}"
+    message = f"{path} is {kind}, which {reason}; {leave_out}, or {install_advice('text')}"
+    raise file_types.UnreadableFile(message, reason, kind, path)

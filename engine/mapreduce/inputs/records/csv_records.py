@@ -167,11 +167,6 @@ class CsvReader(FieldReader):
             note(InputNote(CSV_FLAGS, "", 1))
         if block.offset == layout.start and layout.remark:
             note(InputNote(CSV_HEADER, path, 1, detail=layout.remark))
-        if block.offset == layout.start and layout.malformed_header:
-            from engine.mapreduce.inputs.decoding.malformed_text import describe_malformed
-
-            header = block._replace(data=layout.malformed_header)
-            note(describe_malformed(header, self.reading.encoding))
         mark = (comment := layout.comment_mark).encode()
         if mark and mark in data and (position := (b"\n" + data).find(b"\n" + mark)) >= 0:
             detail = (

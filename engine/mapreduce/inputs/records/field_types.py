@@ -29,9 +29,9 @@ def describe_record(reader: Any, block: Block, position: int, names: Sequence[st
         partitions = dict.fromkeys(partitions_of(path), TEXT_TYPE)
         own = reader.field_types(block, position)
         return describe_types(own | {n: t for n, t in partitions.items() if n not in own}, names)
-    from engine.mapreduce.inputs.text_kinds import markup_of
+    from engine.mapreduce.inputs.extraction.kinds import kind_of
 
-    return markup_of(path, block.data) or PLAIN_TEXT
+    return kind_of(path, block.data) or PLAIN_TEXT
 
 
 def describe_types(types: dict[str, str], names: Sequence[str] = ()) -> str:

@@ -1,8 +1,8 @@
 """Records that are lines or whole texts.
 
-Lines end with \\n or \\r\\n, which is not part of the record. A malformed sequence is read as
-U+FFFD, which is not a letter. Byte-order marks are removed, also at the beginning of later lines,
-where concatenated files have them.
+Lines end with \\n or \\r\\n, which is not part of the record. Byte-order marks are removed, also
+at the beginning of later lines, where concatenated files have them. Invalid bytes arrive here only
+with `--replace-invalid`.
 """
 
 from __future__ import annotations

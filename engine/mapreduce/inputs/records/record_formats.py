@@ -44,6 +44,9 @@ WHOLE_TEXTS = ("files", EXTRACTED)
 TEXTS = (LINES, WORDS, *WHOLE_TEXTS)
 """The record formats that treat their input as running text. Only with these can a job read the
 extracted text of documents such as HTML."""
+JSON_TEXT, CSV_TEXT = DATA_TEXTS = "JSON", "CSV"
+"""The formats in which a job that finds words cuts these files, to read them without their syntax.
+The summary counts the documents under the same names."""
 MEMORY_LIST, MEMORY_TABLE = "engine-list", "engine-table"
 MEMORY_SUFFIXES = (f".{MEMORY_LIST}", f".{MEMORY_TABLE}")
 """Suffixes of the files in which `run` saves in-memory inputs. The suffix decides the format of
@@ -59,10 +62,13 @@ FORMATS = {
     "fixed": RecordFormat("binary_records:FixedReader", content=RAW),
     "pairs": RecordFormat("binary_records:PairReader", (".pairs",), BINARY),
     WORDS: RecordFormat("word_records:WordReader"),  # only for the kernel of the word count
+    JSON_TEXT: RecordFormat("data_records:JsonTextReader"),
+    CSV_TEXT: RecordFormat("data_records:CsvTextReader", has_lines=True),
     MEMORY_LIST: RecordFormat("memory_records:ListReader", content=RAW),
     MEMORY_TABLE: RecordFormat("memory_records:TableReader", content=RAW),
 }
-RECORD_TYPES = (*(name for name in FORMATS if name not in (WORDS, MEMORY_LIST, MEMORY_TABLE)), AUTO)
+_INTERNAL = (WORDS, *DATA_TEXTS, MEMORY_LIST, MEMORY_TABLE)
+RECORD_TYPES = (*(name for name in FORMATS if name not in _INTERNAL), AUTO)
 """Values of `Job.records`."""
 
 _BY_SUFFIX = {suffix: name for name, row in FORMATS.items() for suffix in row.suffixes}

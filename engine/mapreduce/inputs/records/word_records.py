@@ -15,6 +15,7 @@ from functools import cached_property, partial
 
 from engine.errors import JobFailed
 from engine.mapreduce.inputs.blocks import Block, Document, RecordReader
+from engine.mapreduce.inputs.colour_codes import without_colours
 from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.records.record_formats import RECORD_BYTES_MAX
 from engine.static_typing import TYPE_CHECKING, BinaryIO
@@ -29,7 +30,8 @@ _RANGE_BLOCK_BYTES = 128 << 10
 """Size of the blocks in which a byte range is read. It is small, so that a block and its tokens
 leave most of the CPU cache to the table of counts."""
 _separator = re.compile(rb"[^A-Za-z\x80-\xff]")
-_space, _line_end = re.compile(rb"[\0- ]"), re.compile(rb"\n")
+_space, _line_end = re.compile(rb"[\0-\x1a\x1c- ]"), re.compile(rb"\n")
+"""`_space` lacks the escape character, with which a colour code begins."""
 
 
 class WordReader(RecordReader):
@@ -43,11 +45,9 @@ class WordReader(RecordReader):
         cut without splitting a word, or 0 if there is none."""
         rule = self.reading.word_rule
         if rule is None:
-            end = _separator
-        elif rule.pattern:
-            end = _line_end
+            end = _space if self.reading.drops_colours else _separator
         else:
-            end = _space
+            end = _line_end if rule.pattern else _space
         found = end.search(data, size - 1)
         return found.end() if found else 0
 
@@ -133,6 +133,8 @@ class WordReader(RecordReader):
         """Return the last few words of `before + text`: those that are needed to count the n-grams
         which continue after `text`. The second result is True if reading further back could not
         change these words."""
+        if self.reading.drops_colours:
+            text = without_colours(text)
         if self.reading.word_rule is None:
             from engine.kernels.ngrams import ngram_context
 

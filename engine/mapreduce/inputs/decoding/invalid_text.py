@@ -1,0 +1,48 @@
+"""Finds the bytes of a decoded text that are no text, and words the refusal."""
+
+from __future__ import annotations
+
+from engine.kernels.lines import is_utf8
+from engine.mapreduce.inputs.colour_codes import ESCAPE
+from engine.mapreduce.inputs.file_types import UnreadableFile, is_binary
+
+_ISO_2022 = rb"\x1b\$(?:[@AB][!-~]|[()][A-H])"
+"""Matches an escape sequence with which ISO-2022 begins Japanese, Korean or Chinese. Such a text is
+valid UTF-8 too."""
+_SHOWN_BYTES = 20
+
+
+def first_invalid(text: bytes, *, is_whole: bool = True) -> int:
+    """Return the offset of the first byte that is not UTF-8, or that switches to ISO-2022. Returns
+    -1 if there is none. Unless `is_whole` is set, the text may end within a character."""
+    if not is_utf8(text):
+        from codecs import utf_8_decode
+
+        try:
+            utf_8_decode(text, "strict", is_whole)
+        except UnicodeDecodeError as error:
+            return error.start
+    if ESCAPE not in text:
+        return -1
+    import re
+
+    return found.start() if (found := re.search(_ISO_2022, text)) else -1
+
+
+def invalid_text(path: str, place: str, encoding: str, text: bytes, at: int) -> UnreadableFile:
+    """Return the error for the invalid byte `text[at]`, which is at `place` of a document. The text
+    was converted to UTF-8 from `encoding`."""
+    name, example = encoding.upper(), "cp1252"
+    if text[at] == ESCAPE:
+        example = "iso-2022-kr" if text.startswith(b"\x1b$)C", at) else "iso-2022-jp"
+    advice = f"name its encoding, as in --encoding {example}"
+    if is_binary(text):
+        advice = "it is a binary file, so leave it out"
+    elif encoding != "utf-8":
+        advice = "check --encoding"
+    near = text[max(0, at - _SHOWN_BYTES) : at + _SHOWN_BYTES].decode("utf-8", "replace").strip()
+    message = (
+        f"{path}: {place} is not {name} (near {near!r}); {advice}, "
+        "or replace stray bytes with --replace-invalid."
+    )
+    return UnreadableFile(message, f"not {name}", name=path)

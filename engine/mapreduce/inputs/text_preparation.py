@@ -1,0 +1,113 @@
+"""`TextPreparation`: the last step between a decoded document and the job. It refuses invalid
+bytes, and removes the syntax and the colour codes that are no words."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cached_property
+
+from engine.mapreduce.document_names import REPLACED
+from engine.mapreduce.inputs.blocks import Block, Document, Reading, RecordReader
+from engine.mapreduce.inputs.colour_codes import ESCAPE, without_colours
+from engine.mapreduce.inputs.decoding.invalid_text import first_invalid, invalid_text
+from engine.mapreduce.inputs.decoding.source import DamagedInput, Source
+from engine.mapreduce.inputs.document_counts import PLAIN
+from engine.mapreduce.inputs.file_types import DamagedFile, UnreadableFile
+from engine.mapreduce.inputs.input_files import HEAD_BYTES
+from engine.mapreduce.inputs.records.record_formats import DATA_TEXTS, FORMATS, TEXT, WHOLE_TEXTS
+from engine.mapreduce.messages import InputNote
+from engine.static_typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from engine.mapreduce.apps.word_finder import WordFinder
+    from engine.mapreduce.inputs.records.data_records import DataReader
+
+START_BYTES = 1 << 20
+"""A text that is unreadable within this many bytes of its start can be skipped as a whole. Later,
+other workers may have read the rest already."""
+
+
+class TextPreparation:
+    """Checks and cleans the texts of one job. `reader` returns the reader of a record format. The
+    methods raise UnreadableFile."""
+
+    def __init__(self, reading: Reading, reader: Callable[[str], RecordReader]) -> None:
+        self._reading, self._reader = reading, reader
+        self._replaces = reading.selection.replaces_invalid
+        self.data_kind: Callable[[str, bytes], str] | None = None
+        """Tells JSON and CSV by name and first bytes, if the job reads them without syntax."""
+        if reading.drops_syntax:
+            from engine.mapreduce.inputs.extraction.kinds import data_kind
+
+            self.data_kind = data_kind
+
+    def as_data(self, document: Document, path: str, source: Source) -> Document:
+        """Return a document, marked as JSON or CSV if the job reads it without its syntax. The
+        suffix of `path` counts, and `source` is not consumed."""
+        if not self.data_kind or not (kind := self.data_kind(path, source.peek(HEAD_BYTES))):
+            return document
+        name = document.format if document.format in WHOLE_TEXTS else kind
+        layout = self._data_reader(kind).layout(path, source)
+        return document._replace(format=name, kind=kind, layout=layout)
+
+    def prepare(self, block: Block) -> Block:
+        """Return a block as the job gets it."""
+        document = block.document
+        if FORMATS[document.format].content != TEXT:
+            return block
+        if first_invalid(block.data) >= 0:
+            self.check(document, block.data[block.context :], block.offset)
+        if document.kind in DATA_TEXTS:
+            text = self._data_reader(document.kind).text(block)
+            block = block._replace(document=document._replace(format=self._reading.records))
+            block = block._replace(data=text)
+        if self._reading.drops_colours and ESCAPE in block.data and not self._reading.field:
+            return block._replace(data=without_colours(block.data))
+        return block
+
+    def check(
+        self, document: Document, text: bytes, offset: int = 0, *, is_whole: bool = True
+    ) -> None:
+        """Refuse a part of a document, which begins at `offset`, if it has invalid bytes. With
+        `--replace-invalid`, only report that; the readers of records replace them."""
+        if (at := first_invalid(text, is_whole=is_whole)) < 0:
+            return
+        if self._replaces:
+            self._reading.note(InputNote(REPLACED, document.path, 1, detail="read as U+FFFD"))
+            return
+        place = f"byte {offset + at}" if offset else f"line {text.count(10, 0, at) + 1}"
+        if document.kind not in (PLAIN, *DATA_TEXTS) or FORMATS[document.format].content != TEXT:
+            place = "its text"
+        raise invalid_text(document.path, place, document.encoding, text, at)
+
+    def check_start(self, document: Document, source: Source, size: int = START_BYTES) -> None:
+        """Refuse a document if its first `size` bytes are unreadable, before any of it is used."""
+        with suppress(UnreadableFile, DamagedFile, DamagedInput):  # it is raised again later
+            source.fill(size + 1)
+        start = source.peek(min(size, source.available()))
+        if not self._replaces:
+            self.check(document, start, is_whole=len(start) < size and bool(source.whole()))
+        if self._finder_without_dictionary and not start.isascii():
+            self._finder_without_dictionary.path = document.path
+            self._finder_without_dictionary.tokens(start)
+
+    def may_refuse(self, text: bytes) -> bool:
+        """Return whether `check_start` may refuse a whole text."""
+        return first_invalid(text) >= 0 or self._finder_without_dictionary is not None
+
+    @cached_property
+    def _finder_without_dictionary(self) -> WordFinder | None:
+        """Return a finder that refuses the texts which the job must skip because the package that
+        splits Chinese is missing, or None if there can be no such texts."""
+        reading = self._reading
+        if not reading.selection.skips_unreadable or not reading.word_rule or reading.field:
+            return None
+        from importlib.util import find_spec
+
+        from engine.mapreduce.apps.word_finder import WordFinder
+
+        return None if find_spec("icu4py") else WordFinder(reading.word_rule)
+
+    def _data_reader(self, kind: str) -> DataReader:
+        return self._reader(kind)  # type: ignore[return-value]
