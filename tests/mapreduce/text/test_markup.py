@@ -27,7 +27,7 @@ from engine.mapreduce.inputs.extraction.epub import epub_text
 from engine.mapreduce.inputs.extraction.kinds import PartialText, Refusal
 from engine.mapreduce.inputs.extraction.odt import odt_text
 from engine.mapreduce.inputs.extraction.web_pages import html_text, page_text
-from engine.mapreduce.inputs.extraction.xml_text import stream_text, xml_file_text, xml_text
+from engine.mapreduce.inputs.extraction.xml_text import stream_text, xml_file_text
 
 # --- XML -----------------------------------------------------------------------------------------
 
@@ -66,21 +66,21 @@ XML = {
 
 def streamed(data, size):
     pieces = (data[at : at + size] for at in range(0, len(data), size))
-    return b"".join(stream_text(Source(b"", pieces), "")).decode()
+    return b"".join(stream_text(Source(b"", pieces), "")).decode("utf-8", "replace")
 
 
 @pytest.mark.parametrize("source", XML)
 def test_xml_joins_and_separates_words(source):
     data = f"<text><p>{source}</p></text>".encode()
-    assert xml_text(data, "") == XML[source]
+    assert xml_file_text(data, "") == XML[source]
 
 
 @pytest.mark.parametrize("size", [1, 7, 1000])
 def test_streamed_xml_does_not_depend_on_its_pieces(size, monkeypatch):
-    monkeypatch.setattr(xml_walker, "SECTION_CHARACTERS", 150)
-    monkeypatch.setattr("engine.mapreduce.inputs.extraction.xml_text.PIECE_BYTES", 1)
     data = f"<text><p>{'</p><p>'.join(XML)}</p></text>".encode()
-    assert streamed(data, size) == xml_text(data, "")
+    whole = xml_file_text(data, "")
+    monkeypatch.setattr(xml_walker, "SECTION_CHARACTERS", 150)
+    assert streamed(data, size) == whole
 
 
 def test_sections_of_xml_end_outside_divided_words(monkeypatch):
@@ -88,6 +88,64 @@ def test_sections_of_xml_end_outside_divided_words(monkeypatch):
     for size in range(40, 70):
         monkeypatch.setattr(xml_walker, "SECTION_CHARACTERS", size)
         assert streamed(data, 16) == " ".join(["eine Wanderung"] * 20)
+
+
+def test_text_of_xml_does_not_depend_on_its_sections(monkeypatch):
+    words = "Wande-<note>a long note</note><pb/>rung light<sup>1, 2</sup> x-<lb/>ray ad-<lb/>hoc "
+    data = f"<p>an ad-hoc {'word ' * 50}{words * 9}{'word ' * 50} x-ray</p>".encode()
+    whole = xml_file_text(data, "")
+    assert (whole.count("x-ray"), whole.count("ad-hoc"), whole.count("Wanderung")) == (10, 10, 9)
+    for size in range(50, 100):
+        monkeypatch.setattr(xml_walker, "SECTION_CHARACTERS", size)
+        assert streamed(data, 16) == whole
+
+
+BASE64 = encodebytes(bytes(range(256)) * 9).decode()
+PAYLOADS = {
+    f"<note>a<data>{BASE64}</data>b</note>": "a b",
+    f"<seq>{'ACGTacgt' * 20}</seq>": "ACGTacgt" * 20,
+    "<item><![CDATA[<p id=a>o<b>ne</b><p>m<sup>2</sup><style>x</style>]]></item>": "one\n\nm 2",
+    "<rss><description>caf&amp;eacute;</description><title>&amp;lt;</title></rss>": "café\n\n&lt;",
+    "<feed><summary type='html'>&lt;p>a</summary></feed>": "a",
+    "<p>C++ and &lt;b>text&lt;/b></p>": "C++ and <b>text</b>",
+    "<programlisting>&lt;p>a&lt;/p></programlisting>": "<p>a</p>",
+    f"""<office:document {ODF_SPACES}><office:meta><n:text>x</n:text></office:meta>
+        <t:p>un<t:span>real</t:span><t:s/>text</t:p></office:document>""": "unreal text",
+}
+
+
+@pytest.mark.parametrize("source", PAYLOADS, ids=range(len(PAYLOADS)))
+def test_xml_gives_the_words_of_other_formats_in_it(source):
+    assert xml_file_text(source.encode(), "") == streamed(source.encode(), 7) == PAYLOADS[source]
+
+
+def test_long_text_of_an_element_is_handled_in_parts(monkeypatch):
+    monkeypatch.setattr(xml_walker, "TEXT_CHARACTERS_MAX", 100)
+    data = f"<r><data>{BASE64}</data><p>{'word ' * 99}</p></r>".encode()
+    for size in range(5, 50):
+        assert streamed(data, size).split() == ["word"] * 99
+
+
+@pytest.mark.parametrize(
+    "space",
+    [
+        "http://schemas.microsoft.com/office/word/2003/wordml",
+        "http://schemas.microsoft.com/office/2006/xmlPackage",
+        "http://schemas.openxmlformats.org/wordprocessingml/2006/main",
+    ],
+)
+def test_xml_of_word_is_refused(space):
+    with pytest.raises(Refusal, match="saved as docx"):
+        streamed(f'<!-- a --><x:document xmlns:x="{space}">a</x:document>'.encode(), 7)
+
+
+@pytest.mark.parametrize(
+    ("declared", "encoding", "word"),
+    [("latin1", "utf-8", "café"), ("latin1", "cp1252", "café"), ("utf-8", "cp1252", "caf\ufffd")],
+)
+def test_large_xml_is_decoded_as_declared_unless_it_is_unicode(declared, encoding, word):
+    text = f'<?xml version="1.0" encoding="{declared}"?><a>{" " * (2 << 20)}café</a>'
+    assert streamed(text.encode(encoding), 100_000) == word
 
 
 # --- HTML ----------------------------------------------------------------------------------------
@@ -418,18 +476,3 @@ def test_page_that_hides_nearly_all_of_its_text_has_a_warning(shown, hidden, is_
     found = page_text(page.encode(), "")
     assert isinstance(found, PartialText) == is_doubtful
     assert (found.text if is_doubtful else found).split() == [b"menu"] * shown
-
-
-@pytest.mark.parametrize(
-    ("xml", "reason"),
-    [
-        ('<?mso-application progid="Word.Document"?><w:wordDocument>a</w:wordDocument>', "office"),
-        (f"<note>a<data>{encodebytes(bytes(range(256)) * 9).decode()}</data></note>", "encoded"),
-        ("<item><![CDATA[<p class='a'>one</p><p>two</p>]]></item>", "HTML"),
-        (f"<p>C++ and 1+{'acgt' * 20} are &lt;b&gt;text</p>", ""),
-    ],
-    ids=range(4),
-)
-def test_xml_with_more_than_words_has_a_warning(xml, reason):
-    found = xml_file_text(xml.encode(), "")
-    assert reason in found.reason if reason else isinstance(found, str)

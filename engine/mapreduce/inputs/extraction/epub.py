@@ -7,13 +7,13 @@ from urllib.parse import unquote
 from engine.mapreduce.inputs.extraction.embedded import Embedded
 from engine.mapreduce.inputs.extraction.kinds import PartialText, Refusal
 from engine.mapreduce.inputs.extraction.web_pages import html_text, svg_text
-from engine.mapreduce.inputs.extraction.xml_text import xml_text
+from engine.mapreduce.inputs.extraction.xml_text import xml_file_text
 from engine.mapreduce.inputs.extraction.zipped import Package
 
 _OTHER_READERS = {
     "image/svg+xml": lambda data, option: svg_text(data, option).decode(),
     "text/x-oeb1-document": lambda data, option: html_text(data, option).decode(),
-    "application/x-dtbook+xml": xml_text,
+    "application/x-dtbook+xml": xml_file_text,
 }
 """The functions that extract the text of an e-book's chapters that are not XHTML, by media type."""
 

@@ -33,9 +33,14 @@ class _ContentWalker(Walker):
     """Reads one XML file of an OpenDocument text. It records the styles that the file defines, and
     collects the text that no style or field hides."""
 
-    def __init__(self, styles: Styles, read_object: Callable[[str], str] | None = None) -> None:
+    def __init__(
+        self,
+        styles: Styles,
+        read_object: Callable[[str], str] | None = None,
+        encoding: str | None = None,
+    ) -> None:
         """Create a walker. `read_object` returns the text of the embedded object at an address."""
-        super().__init__(_ODT)
+        super().__init__(_ODT, encoding)
         self._styles, self._read_object = styles, read_object
         self._defined: dict[str, bool] = {}
         """Properties of the style that is being read."""
@@ -113,8 +118,8 @@ class _ContentWalker(Walker):
 
 
 def flat_walker() -> Walker:
-    """Return a walker for an OpenDocument file that is a single XML file, such as `.fodt`."""
-    return _ContentWalker(Styles())
+    """Return a walker for OpenDocument that is a single XML file in UTF-8, such as `.fodt`."""
+    return _ContentWalker(Styles(), encoding="utf-8")
 
 
 def _object_text(package: Package, embedded: Embedded, address: str) -> str:

@@ -3,27 +3,42 @@
 from __future__ import annotations
 
 import re
+from codecs import BOM_UTF8
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from unicodedata import category
+from xml.parsers import expat
 
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.decoding.text_encodings import transcode
-from engine.mapreduce.inputs.extraction import charsets
-from engine.mapreduce.inputs.extraction.divided_words import LINE_HYPHEN, join_divided_words
-from engine.mapreduce.inputs.extraction.kinds import PartialText, Refusal
+from engine.mapreduce.inputs.extraction import xml_payloads
+from engine.mapreduce.inputs.extraction.charsets import MALFORMED
+from engine.mapreduce.inputs.extraction.divided_words import LINE_HYPHEN, join_in_sections
+from engine.mapreduce.inputs.extraction.kinds import Refusal
+from engine.mapreduce.inputs.extraction.namespaces import usual_name
 from engine.mapreduce.inputs.extraction.note_marks import GAP, RAISED, RAISED_END
-from engine.mapreduce.inputs.extraction.xml_walker import BLOCK, LINE, Vocabulary, Walker, names
-from engine.mapreduce.inputs.text_kinds import has_many_html_tags
+from engine.mapreduce.inputs.extraction.xml_encodings import as_utf8
+from engine.mapreduce.inputs.extraction.xml_walker import (
+    BLOCK,
+    LINE,
+    TEXT_CHARACTERS_MAX,
+    Vocabulary,
+    Walker,
+    mask,
+    names,
+)
 
 MARKUP_BYTES_MAX = 4 << 20
 """Maximum size of one tag, one comment, or the declarations before the root element, in an XML file
 that is parsed incrementally."""
+_TOO_MUCH_MARKUP = f"over the limit of {MARKUP_BYTES_MAX >> 20} MiB for one piece of markup"
 _ENTITY_CHARACTERS_MAX = 100
-_HEAD_BYTES = 4096
-_office_root = re.compile(rb"<\?mso-application |<office:document\s")
-_base64 = re.compile(r"\+(?:[A-Za-z0-9+/]{30,80}+\s?){5}")
-"""Matches several long lines of base64, which suggest an embedded picture. The pattern begins with
-"+", a rare character, so that the search is fast."""
+_MICROSOFT_OFFICE = (
+    "http://schemas.microsoft.com/office/word/",
+    "http://schemas.microsoft.com/office/2006/xmlPackage",
+    "urn:schemas-microsoft-com:office:",
+)
+"""The namespaces of the documents that Microsoft Office saves as a single XML file."""
 
 _NOTES = names("note footnote fn figure")
 """The elements for footnotes and figures, which can occur between the two halves of a word that is
@@ -49,6 +64,13 @@ text precedes it inside its parent."""
 _READINGS = names("sic corr orig reg abbr expan")
 """The TEI elements for alternative readings, such as an error and its correction. Inside a
 `choice`, only the first is kept."""
+_LITERAL = (_INLINE - _LINKS) | names("""
+    p para pre programlisting screen literallayout literal synopsis userinput computeroutput eg
+    sourcecode artwork preformat monospace codeblock codeph tt example
+""")
+"""The elements for prose and for code. HTML tags in their text are quoted for the reader."""
+_FEEDS, _FEED_HTML = names("rss feed RDF"), names("description encoded")
+"""The root elements of news feeds, and their elements that hold HTML even if it has no tags."""
 
 _LINE_BREAK, _PAGE_BREAK, _NO_BREAK, _NOTE, _NOTE_END = "\2", "\3", "\4", "\5", "\6"
 """Internal markers for the line breaks, page breaks and footnotes of a printed source. `_NO_BREAK`
@@ -60,6 +82,7 @@ mark, so it is separated from the word before it."""
 _BREAKS = {"lb": _LINE_BREAK, "cb": _PAGE_BREAK, "pb": _PAGE_BREAK}
 _HYPHENS = "-\xad\u2010\u2011¬⸗"
 _note = re.compile(f"{_NOTE}[^{_NOTE}{_NOTE_END}]*+{_NOTE_END}")
+_note_or_start = re.compile(f"{_NOTE}[^{_NOTE}{_NOTE_END}]*+")
 _SPACE = rf"\s{_LINE_BREAK}{_PAGE_BREAK}"
 _divided = re.compile(
     rf"([{_HYPHENS}])"
@@ -88,9 +111,11 @@ class _AnyWalker(Walker):
         space, once it turns out to have text. It is 0 if no space is pending."""
         self._has_sibling = False
         """True after an end tag, when the next element would be a sibling of the ended one."""
+        self._is_typed_html = self._is_base64 = False
 
     def enter(self, name: str, attributes: dict[str, str]) -> str | None:
         is_mixed = self._is_mixed[-1]
+        self._is_typed_html = attributes.get("type") in ("html", "text/html")
         if name == "fw":  # the header, number or catchword of a page
             self.parts.append(_LINE_BREAK)
             return None
@@ -139,18 +164,38 @@ class _AnyWalker(Walker):
             self._neighbour = name
         if self._space_depth == len(self.open):  # an element without text separates nothing
             self._space_depth = 0
-        self._is_empty, self._has_sibling = False, True
+        self._is_empty, self._has_sibling, self._is_typed_html = False, True, False
 
     def write(self, text: str) -> None:
+        if not self.is_continued:
+            is_long = len(text) >= xml_payloads.BASE64_CHARACTERS_MIN
+            self._is_base64 = is_long and xml_payloads.is_base64(text[:TEXT_CHARACTERS_MAX])
+            if ("<" in text or "&" in text) and self._is_html(text[:TEXT_CHARACTERS_MAX]):
+                if len(text) > TEXT_CHARACTERS_MAX:
+                    raise Refusal(_TOO_MUCH_MARKUP)
+                text = xml_payloads.without_html(text)
+        if self._is_base64:
+            text = " "
         self.parts.append(" " + text if self._space_depth else text)
         self._is_empty, self._neighbour, self._space_depth = False, "", 0
         if not text.isspace():
             self._is_mixed[-1] = True
 
+    def _is_html(self, text: str) -> bool:
+        """Return whether the text of the open element is escaped HTML."""
+        name = self.open[-1][0]
+        if name in _LITERAL:
+            return False
+        is_declared = self._is_typed_html or (name in _FEED_HTML and self.open[1][0] in _FEEDS)
+        return is_declared or xml_payloads.has_html_tags(text)
+
+    def masked(self, text: str) -> str:
+        return mask(_note_or_start, super().masked(text))
+
     def clean(self, section: str) -> str:
         text = super().clean(_numbered_link.sub(GAP, section).replace(_LINK, ""))
         if _LINE_BREAK in text or _PAGE_BREAK in text:
-            text = join_divided_words(_divided.sub(_mark_division, text))
+            text = _divided.sub(_mark_division, text)
             text = _continued.sub("", text) if _NO_BREAK in text else text
             text = text.replace(_LINE_BREAK, LINE).replace(_PAGE_BREAK, LINE)
         return text.replace(_NOTE, "").replace(_NOTE_END, "")
@@ -185,33 +230,48 @@ def _mark_division(found: re.Match[str]) -> str:
     return hyphen + _divided.sub(_mark_division, between) + second
 
 
-def xml_file_text(data: bytes, option: str) -> str | PartialText:
-    """Return the text of an XML file. It comes with a warning if it seems to include more than
-    prose: the internals of an office program, base64 data or HTML tags."""
-    text = xml_text(data, option)
-    if _office_root.search(data, 0, _HEAD_BYTES):
-        return PartialText(text, "it is the XML of an office program; save it as docx or odt")
-    if _base64.search(text):
-        return PartialText(text, "it has encoded data, such as a picture; remove that")
-    if has_many_html_tags(text[:_HEAD_BYTES].encode()):
-        return PartialText(text, "its texts are HTML, whose tags were counted; convert them")
-    return text
-
-
-def xml_text(data: bytes, option: str) -> str:
-    """Return the text of an XML document with an unknown schema. Raises Refusal if it cannot be
-    parsed."""
-    return _AnyWalker().read(Source(charsets.to_utf8(data, option).lstrip()))
+def xml_file_text(data: bytes, option: str) -> str:
+    """Return the text of an XML document. Raises Refusal if it cannot be parsed."""
+    walker, source = _prepare(Source(data), option)
+    return "".join(join_in_sections(walker.stream(source)))
 
 
 def stream_text(source: Source, option: str) -> Iterator[bytes]:
-    """Yield the text of an XML document piece by piece, in bounded memory however large it is.
-    Raises Refusal if it cannot be parsed."""
-    encoding = charsets.encoding_of(source.fill(PIECE_BYTES)[:PIECE_BYTES], option, is_whole=False)
-    pieces = source if encoding in ("", charsets.WELL_FORMED) else transcode(source, encoding)
-    walker = _AnyWalker()
+    """Yield the text of an XML document piece by piece, however large it is. Raises Refusal if it
+    cannot be parsed."""
+    walker, source = _prepare(source, option)
     walker.parser.EntityDeclHandler = _check_entity
-    return map(str.encode, walker.stream(_with_limit_of_markup(pieces, walker)))
+    for text in join_in_sections(walker.stream(_with_limit_of_markup(source, walker))):
+        yield text.encode().replace(MALFORMED, b"\xff")
+
+
+def _prepare(source: Source, option: str) -> tuple[Walker, Source]:
+    """Return the walker for an XML document, and the document as valid UTF-8."""
+    pieces = transcode(as_utf8(source, option), "utf-8")
+    source = Source(b"", (piece.replace(b"\xff", MALFORMED) for piece in pieces))
+    source.unread(source.read(len(BOM_UTF8)).removeprefix(BOM_UTF8))
+    source.skip_padding()
+    root = _root_tag(source.peek(PIECE_BYTES))
+    if usual_name(root).startswith("office:"):
+        from engine.mapreduce.inputs.extraction.odt import flat_walker
+
+        return flat_walker(), source
+    if root.startswith(_MICROSOFT_OFFICE) or usual_name(root) in ("w:document", "p:sld"):
+        raise Refusal("the XML of Microsoft Office, and must be saved as docx, pptx or CSV")
+    return _AnyWalker(), source
+
+
+def _root_tag(head: bytes) -> str:
+    """Return the first element of a document as "namespace}name", or "" if there is none."""
+    tags: list[str] = []
+    parser = expat.ParserCreate("utf-8", "}")
+    parser.StartElementHandler = lambda tag, _: tags.append(tag)
+    with suppress(expat.ExpatError):
+        for start in range(0, len(head), 512):
+            parser.Parse(head[start : start + 512], start + 512 >= len(head))
+            if tags:
+                break
+    return tags[0] if tags else ""
 
 
 def _check_entity(name: str, is_parameter: bool, value: str | None, *_: object) -> None:
@@ -230,4 +290,4 @@ def _with_limit_of_markup(pieces: Iterable[bytes], walker: Walker) -> Iterator[b
         has_root = has_root or len(walker.open) > 1
         parsed = walker.parser.CurrentByteIndex if has_root else 0
         if size - parsed > MARKUP_BYTES_MAX:
-            raise Refusal(f"over the limit of {MARKUP_BYTES_MAX >> 20} MiB for one piece of markup")
+            raise Refusal(_TOO_MUCH_MARKUP)

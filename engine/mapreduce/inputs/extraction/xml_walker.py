@@ -10,18 +10,19 @@ from xml.parsers import expat
 
 from engine.mapreduce.inputs.extraction.kinds import Refusal
 from engine.mapreduce.inputs.extraction.namespaces import usual_name
-from engine.mapreduce.inputs.extraction.note_marks import separate_marks
+from engine.mapreduce.inputs.extraction.note_marks import RAISED, RAISED_END, separate_marks
 from engine.record import Record
 
 DEPTH_MAX = 1000
 SECTION_CHARACTERS = 1 << 20
-"""The extracted text is post-processed in sections of at most this many characters. This can affect
-a word that is hyphenated at the end of a line: it keeps its hyphen if it also occurs with one
-elsewhere, but only its own section is searched for that."""
+"""The extracted text is post-processed in sections of at most this many characters."""
+TEXT_CHARACTERS_MAX = 4 << 20
+"""The text between two tags is handled as a whole if it has at most this many characters."""
 BLOCK, LINE = "\0", "\1"
 """Internal markers for the end of a paragraph and of a line. They survive the normalization of
 white space, and cannot occur in XML."""
 _last_word_end = re.compile(r".*[\w.](?=[\s\0\1]++\w)", re.DOTALL)
+_superscript = re.compile(f"{RAISED}[^{RAISED_END}]{{0,1000}}+")
 _control = re.compile("[\0-\x08]")
 
 
@@ -54,6 +55,11 @@ def attribute(attributes: dict[str, str], name: str, default: str = "") -> str:
     return default
 
 
+def mask(pattern: re.Pattern[str], text: str) -> str:
+    """Replace each character of the matches of a pattern by "*"."""
+    return pattern.sub(lambda found: "*" * len(found[0]), text)
+
+
 class Walker:
     """Collects the text of one XML document. Subclasses override `enter` and `leave` to handle the
     elements and attributes of their format."""
@@ -67,12 +73,18 @@ class Walker:
         """Stack of the open elements, each as (name, text to write when it ends). The first entry
         stands for the document itself."""
         self._skipped_depth = 0
+        self._pending: list[str] = []
+        """The text since the last tag."""
+        self.is_continued = False
+        """True if `write` has already received the beginning of the text since the last tag."""
         self.parser = parser = expat.ParserCreate(encoding, "}" if self._is_office else None)
         parser.buffer_text = True
         parser.UseForeignDTD()  # so that an entity such as &nbsp; is not an error
         parser.StartElementHandler, parser.EndElementHandler = self._on_start, self._on_end
-        parser.CharacterDataHandler = self._on_text
-        parser.SkippedEntityHandler = lambda name, _: self._on_text(html5.get(f"{name};", " "))
+        parser.CharacterDataHandler = self._pending.append
+        parser.SkippedEntityHandler = lambda name, _: self._pending.append(
+            html5.get(f"{name};", " ")
+        )
 
     def enter(self, name: str, attributes: dict[str, str]) -> str | None:
         """Handle a start tag. Return the text to write at the matching end tag, or None to skip the
@@ -102,7 +114,13 @@ class Walker:
         around superscript. The markers `BLOCK` and `LINE` must stay."""
         return separate_marks(section)
 
+    def masked(self, text: str) -> str:
+        """Return the collected text with "*" for each character at which no section may end."""
+        return mask(_superscript, text)
+
     def _on_start(self, name: str, attributes: dict[str, str]) -> None:
+        if self._pending:
+            self._write_pending()
         if len(self.open) > DEPTH_MAX:
             raise Refusal(f"over the limit of {DEPTH_MAX:,} elements inside each other")
         name = usual_name(name) if self._is_office else name[name.find(":") + 1 :]
@@ -115,6 +133,8 @@ class Walker:
         self.open.append((name, closing or ""))
 
     def _on_end(self, _: str) -> None:
+        if self._pending:
+            self._write_pending()
         name, closing = self.open.pop()
         if self._skipped_depth:
             self._skipped_depth -= 1
@@ -123,10 +143,12 @@ class Walker:
             self.parts.append(closing)
         self.leave(name)
 
-    def _on_text(self, text: str) -> None:
+    def _write_pending(self) -> None:
         has_text = self._with_text is None or self.open[-1][0] in self._with_text
         if has_text and not self._skipped_depth:
-            self.write(text)
+            self.write("".join(self._pending))
+        self._pending.clear()
+        self.is_continued = False
 
     def read(self, pieces: Iterable[bytes]) -> str:
         """Parse an XML document from `pieces` of its bytes, and return its whole text. Raises
@@ -163,7 +185,7 @@ class Walker:
         for piece in pieces:
             rest += self._parse(piece, is_last=False)
             while len(rest) > SECTION_CHARACTERS:
-                found = _last_word_end.match(rest, 0, SECTION_CHARACTERS)
+                found = _last_word_end.match(self.masked(rest[:SECTION_CHARACTERS]))
                 size = found.end() if found else SECTION_CHARACTERS
                 yield rest[:size]
                 rest = rest[size:]
@@ -176,6 +198,10 @@ class Walker:
             if "amplification" in str(error):
                 raise Refusal("over the limit of the expansion of entities") from error
             raise Refusal(f"not well-formed XML ({error})") from error
+        if sum(map(len, self._pending)) > TEXT_CHARACTERS_MAX:
+            self._write_pending()
+            self._pending.append("")  # so that the next tag ends this text
+            self.is_continued = True
         text = "".join(self._output)
         self._output.clear()
         return text
