@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 DESCRIPTION = """\
 Count the words of texts, documents and archives on every core, and print the most frequent
-ones or write all as one table. It is the job wordcount with --words unicode and --extract."""
+ones or write all as one table. It is the job wordcount with --words prose and --extract."""
 EXAMPLES = """\
 examples:
   engine count texts
@@ -197,10 +197,6 @@ def _print_result(
     else:
         first = file.first_rows
         rows = first if file.path and counts.by is None else ()
-        for warning in file.warnings:
-            print_notice(warning)
-    if not first:
-        print_notice(f"the table has no rows; {counts.advice_for_empty_table()}.")
     places = {"table": file.path if file else None, "page": flags.html}
     paths = {name: shown_path(path) for name, path in places.items() if path}
     summaries = counts.summaries
@@ -226,6 +222,8 @@ def _print_result(
         lines += [
             f"  {text}" for text in (documents_line(summary), _totals_line(counts, index)) if text
         ]
+    if not first:
+        lines.append(f"the table has no rows; {counts.advice_for_empty_table()}")
     lines += [f"{name} in {path}" for name, path in paths.items()]
     print_lines(*lines, stderr=flags.out == "-")
     table = map(Verbatim, _aligned(counts.columns, rows))

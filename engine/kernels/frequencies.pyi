@@ -168,8 +168,8 @@ class LineWriter:
     significant digits.
 
     `frame` has the text to write before each cell, and finally the text that ends a line. A CSV
-    cell is quoted if it contains a quote, or one of the up to three bytes in `quoted`. If a text
-    begins with one of the bytes in `revised`, `revise(text)` is written in its place.
+    cell is quoted if it contains a quote, or one of the up to three bytes in `quoted`. With
+    `revise`, `revise(text)` is written in place of each text.
     """
 
     def __init__(
@@ -178,7 +178,6 @@ class LineWriter:
         *,
         is_json: bool = False,
         quoted: bytes = b"",
-        revised: bytes = b"",
         revise: Callable[[str], str] | None = None,
     ) -> None: ...
     def text(self, batch: Batch) -> bytes:

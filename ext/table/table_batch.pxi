@@ -168,9 +168,8 @@ cdef class LineWriter:
     cdef bint busy
     cdef bint is_json
     cdef char quoted[4]
-    cdef bint revised[256]
     cdef object revise
-    cdef bint revises_all
+    cdef bint revises
     cdef Bytes lines
     cdef Bytes head  # the text of the current line before its word; `tail` is that after it
     cdef Bytes tail
@@ -178,26 +177,22 @@ cdef class LineWriter:
     # fractions of others.
     cdef FractionText known[KNOWN_FRACTIONS]
 
-    def __cinit__(self, frame, *, bint is_json=False, bytes quoted=b"", bytes revised=b"",
-                  revise=None):
-        cdef uint8_t byte
+    def __cinit__(self, frame, *, bint is_json=False, bytes quoted=b"", revise=None):
         self.frame, self.lines, self.head, self.tail = Texts(), Bytes(), Bytes(), Bytes()
         for text in frame:
             self.frame.add(<bytes>(text + bytes(PADDING)), len(text))
-        self.is_json, self.revise, self.revises_all = is_json, revise, len(revised) == 256
+        self.is_json, self.revise, self.revises = is_json, revise, revise is not None
         if len(quoted) > 3:
             raise ValueError("more than three bytes are quoted")
         quoted = (b"\\" if is_json else quoted).ljust(4, b'"')
         memcpy(self.quoted, <const char *>quoted, 4)
-        for byte in revised:
-            self.revised[byte] = True
 
     def text(self, Batch batch not None):
         if self.frame.count != (batch.groups is not None) + batch.column_count + 2:
             raise ValueError("the frame does not fit the columns")
         enter(&self.busy)
         try:
-            if self.revises_all:  # keep the GIL: taking it for each row would be slower
+            if self.revises:  # keep the GIL: taking it for each row would be slower
                 self.write_lines(batch, batch.words)
             else:
                 with nogil:
@@ -221,7 +216,7 @@ cdef class LineWriter:
             word, length = words.start(at), words.length(at)
             if special <= word:
                 special = table_find_any(word, words.start(words.count), self.quoted)
-            if special < word + length or self.revised[<uint8_t>word[0]]:
+            if special < word + length or self.revises:
                 self.lines.add_padded(self.head.data, self.head.size)
                 self.add_text(self.lines, words, at)
                 self.lines.add_padded(self.tail.data, self.tail.size)
@@ -258,7 +253,7 @@ cdef class LineWriter:
         return target.add_padded(self.frame.start(index), self.frame.length(index))
 
     cdef int add_text(self, Bytes target, Texts texts, size_t index) except -1 nogil:
-        if texts.length(index) and self.revised[<uint8_t>texts.start(index)[0]]:
+        if texts.length(index) and self.revises:
             return self.add_revised(target, texts, index)
         return self.add_cell(target, texts.start(index), texts.length(index))
 

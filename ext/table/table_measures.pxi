@@ -65,10 +65,10 @@ cdef inline double log_likelihood(double a, double b, double total_a,
 
 
 cdef inline double log_ratio(double a, double b, double total_a, double total_b) noexcept nogil:
-    """Return Hardie's log ratio, in which a count of 0 is replaced by 0.5."""
-    if not total_a or not total_b:
-        return 0
-    return log2((max(a, 0.5) / total_a) / (max(b, 0.5) / total_b))
+    """Return Hardie's log ratio. A missing word gets half the lowest frequency that a word can have
+    in the larger corpus, so that it is rarer than any word that occurs."""
+    cdef double missing = 0.5 / max(total_a, total_b, 1.0)
+    return log2((a / total_a if a else missing) / (b / total_b if b else missing))
 
 
 cdef inline PairCounts pair_counts(uint64_t pair, uint64_t first, uint64_t second) noexcept nogil:

@@ -82,7 +82,6 @@ class TableFile:
             raise UsageError("Standard output is a terminal: redirect it, or give --out FILE.")
         self.rows = 0
         self.first_rows: list[tuple[Any, ...]] = []
-        self.warnings: list[str] = []
 
     def write(self, folder: WorkFolder) -> None:
         """Write the table; a file appears only when it is complete and on disk."""
@@ -126,19 +125,11 @@ class TableFile:
                         for size in result["sizes"]:
                             parquet.add(pieces.read(size))
                 remove_stored(place)
-                self._take_note(result)
+                self.first_rows += map(tuple, result["first_rows"])
         finally:
             written.close()
         if parquet is not None:
             parquet.finish()
-
-    def _take_note(self, result: dict[str, Any]) -> None:
-        self.first_rows += map(tuple, result["first_rows"])
-        if result["formula"] and not self.warnings:
-            self.warnings.append(
-                f"a spreadsheet would take {result['formula']!r:.80} for a formula; to open the "
-                "table in one, write it as CSV with --spreadsheet."
-            )
 
 
 def _buffered(file: BinaryIO) -> BinaryIO:

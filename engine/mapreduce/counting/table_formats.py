@@ -11,9 +11,7 @@ from engine.json_text import json_text
 from engine.kernels.frequencies import Batch, LineWriter
 from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.record import Record
-from engine.static_typing import BinaryIO, Iterable, Sequence
-
-_FORMULA_STARTS = "=+-@ "
+from engine.static_typing import BinaryIO, Callable, Iterable, Sequence
 
 
 class TableFormat(Record):
@@ -32,15 +30,10 @@ class TableFormat(Record):
 
 
 class PieceWriter:
-    """Formats and compresses ranges of a table's rows.
-
-    If a spreadsheet would take one of the written cells for a formula, the attribute `formula`
-    holds the first such cell. Otherwise it is "".
-    """
+    """Formats and compresses ranges of a table's rows."""
 
     def __init__(self, table_format: TableFormat) -> None:
         self.format = table_format
-        self.formula = ""
 
     def write(self, file: BinaryIO, batches: Iterable[Batch], has_header: bool) -> None:
         """Append these rows to a file, as one compressed stream or as one whole Parquet file."""
@@ -65,26 +58,19 @@ class PieceWriter:
             frame = [f"{{{first}", *(f",{key}" for key in rest), "}\n"]
             return b"", LineWriter([_encode(text) for text in frame], is_json=True)
         separator = "\t" if self.format.name == "tsv" else ","
-        start, quoted, revised, revise = "", separator, _FORMULA_STARTS.encode(), self._note_formula
+        start, quoted, names = "", separator, list(columns)
+        protect: Callable[[str], str] | None = None
         if self.format.is_spreadsheet:
             from engine.mapreduce.outputs.spreadsheet_cells import protect_text
 
-            start, quoted, revised, revise = "\ufeff", ",;", bytes(range(256)), protect_text
-        names = list(map(revise, columns))
+            start, quoted, protect = "\ufeff", ",;", protect_text
+            names = list(map(protect, columns))
         if self.format.name == "csv" or not all(map(str.isidentifier, names)):
             # If its first rows had no quotes, DuckDB would split a later word such as "1,000".
             names = ['"' + name.replace('"', '""') + '"' for name in names]
         cells = [b"", *[separator.encode()] * (len(columns) - 1), b"\n"]
-        writer = LineWriter(cells, quoted=quoted.encode(), revised=revised, revise=revise)
+        writer = LineWriter(cells, quoted=quoted.encode(), revise=protect)
         return _encode(f"{start}{separator.join(names)}\n"), writer
-
-    def _note_formula(self, text: str) -> str:
-        if not self.formula and text[:1] in _FORMULA_STARTS:
-            from engine.mapreduce.outputs.csv_output import _is_formula
-
-            if _is_formula(text):
-                self.formula = text
-        return text
 
 
 def _encode(text: str) -> bytes:

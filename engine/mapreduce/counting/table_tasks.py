@@ -134,8 +134,7 @@ def _write(
     compressed pieces of `piece_rows` rows.
 
     Returns a dict. "sizes" has the bytes of each piece. "first_rows" has the first few rows if
-    `is_first` is true. "formula" has the first cell that a spreadsheet would take for a formula, or
-    "".
+    `is_first` is true.
     """
     segments, skipped, rows = row_range
     table = open_range(files, segments, skipped, memory, measures) if rows else None
@@ -160,7 +159,7 @@ def _write(
             writer.write(file, batches(min(piece_rows, rows - done)), is_first and not done)
             sizes.append(file.tell() - start)
     files.store(place)
-    return {"sizes": sizes, "first_rows": first_rows, "formula": writer.formula}
+    return {"sizes": sizes, "first_rows": first_rows}
 
 
 def open_range(

@@ -154,11 +154,14 @@ def test_comparison_joins_words_and_sorts_by_keyness(tmp_path, seed, memory):
             g2 = 2 * sum(
                 n * math.log(n / (N * (a + b) / (c + d))) for n, N in ((a, c), (b, d)) if n
             )
-            ratio = math.log2(((a or 0.5) / c) / ((b or 0.5) / d))
+            missing = 0.5 / max(c, d)
+            ratio = math.log2((a / c or missing) / (b / d or missing))
             wanted = [a * 1e6 / c, b * 1e6 / d, math.copysign(g2, a * d - b * c), ratio]
             assert figures == pytest.approx(wanted, abs=1e-9)
         else:
-            assert figures[2:] == [0, 0]
+            assert figures[2] == 0
+        difference = figures[0] - figures[1]
+        assert (figures[3] > 0, figures[3] < 0) == (difference > 0, difference < 0)
 
 
 def test_rows_beyond_memory_are_on_disk(tmp_path):

@@ -141,10 +141,10 @@ def test_comparison_equals_the_published_example(count):
         assert [*row.values()][1:] == pytest.approx([a, b, a * 100, b * 10, *keyness], rel=1e-12)
 
 
-def test_formulas_are_protected_or_warned_of(count):
+def test_formulas_are_protected_only_for_spreadsheets(count):
     write({"a.txt": "=1+1 007 TRUE a;b plain"})
     ran = count("a.txt", "--word-pattern", r"\S+", "--out", "f.csv")
-    assert "would take '=1+1' for a formula" in ran.err
+    assert (ran.err, read_csv("f.csv")[2][0]) == ("", "=1+1")
     ran = count("a.txt", "--word-pattern", r"\S+", "--out", "s.csv", "--spreadsheet")
     assert ran.err == ""
     words = [row[0] for row in read_csv("s.csv")]

@@ -75,7 +75,8 @@ def test_function_takes_min_documents(count):
 )
 def test_empty_table_names_the_limit_that_caused_it(count, flags, advice):
     ran = count(*flags.split(), "--html", "p.html")
-    assert (ran.code, ran.err) == (0, f"engine: the table has no rows; lower {advice}.\n")
+    assert (ran.code, ran.err) == (0, "")
+    assert f"the table has no rows; lower {advice}\n" in ran.out
 
 
 @pytest.mark.parametrize(

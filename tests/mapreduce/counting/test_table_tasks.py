@@ -116,14 +116,6 @@ def test_pieces_are_joined_where_the_kernel_cannot_copy_them(count, monkeypatch)
     assert Path("f.csv").read_bytes() == Path("whole.csv").read_bytes()
 
 
-def test_warning_names_the_first_formula_of_all_pieces(capsys, monkeypatch):
-    cut_finely(monkeypatch, piece_rows=1, block_rows=1)
-    Path("a.txt").write_text(" ".join([*(f"{n} {n}" for n in range(50)), "=a", "=b"]))
-    count = InProcess(capsys, "count", "a.txt", "--word-pattern", r"\S+", "--reducers", "1")
-    ran = count("--out", "f.csv")
-    assert re.findall("take (.*) for a formula", ran.err) == ["'=a'"], ran
-
-
 @pytest.mark.processes
 def test_each_worker_gets_a_part_and_a_thread(count, monkeypatch):
     cut_finely(monkeypatch, piece_rows=10, block_rows=1)

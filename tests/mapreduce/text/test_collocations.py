@@ -188,7 +188,7 @@ def test_printed_table_and_page_have_the_scores_and_the_total(count, texts):
 def test_text_without_pairs_gives_an_empty_table_and_the_reason(count):
     Path("a.txt").write_text("one\n\ntwo")
     ran = count("a.txt", "--out", "f.csv", "--html", "p.html", "--min-count", 2)
-    assert "the table has no rows; the text has no two neighbouring words" in ran.err
+    assert "the table has no rows; the text has no two neighbouring words" in ran.out
     assert list(csv.reader(Path("f.csv").read_text().splitlines())) == [COLUMNS]
 
 
