@@ -12,6 +12,16 @@ UNICODE_VERSION: str
 """Version of the tables of word boundaries, NFC and lower case, such as "17.0"."""
 PADDING: bytes
 CASES: tuple[str, ...]
+ITALICS_REACH: int
+"""How many bytes on each side of a position decide whether it is inside italics."""
+
+def prose_cut(text: bytes, start: int) -> int:
+    """Return the first offset from `start` on at which a text can be cut for the rule "prose":
+    after an ASCII space or control character, outside italics, and at least `ITALICS_REACH` bytes
+    before the end. Return 0 if there is none.
+
+    The text must begin at such a cut, or at least `ITALICS_REACH` bytes before `start`.
+    """
 
 class Tokenizer:
     """Splits text into words by one of several rules. Only one thread may use it at a time."""
@@ -34,8 +44,8 @@ class Tokenizer:
         * "unicode": invisible characters are removed, and the text is normalized to NFC. Each
           segment between word boundaries (UAX #29) is a word if it has a letter or, with `numbers`,
           a digit. Zero-width joiners at its end are dropped.
-        * "prose": as "unicode", but all apostrophes get one form, and underscores that mark italics
-          are removed.
+        * "prose": as "unicode", but all apostrophes get one form, and the two underscores around a
+          phrase in italics are removed.
 
         `elisions` are short words such as "l'" or "'ns". They are split off the beginning or the
         end of a word, in any case, and lose their apostrophe.
@@ -52,9 +62,9 @@ class Tokenizer:
     def tokens(self, text: bytes, ends: Iterable[int] | None = None) -> bytes:
         """Split a text into words, and return them separated by control bytes (a *token text*).
 
-        A long text may be passed in pieces, cut after any ASCII space or control character. `ends`
-        are the offsets at which documents end, which must be such positions too. Text after the
-        last of them is ignored.
+        A long text may be passed in pieces, cut after any ASCII space or control character, or for
+        "prose" at a `prose_cut`. `ends` are the offsets at which documents end, each after such a
+        character. Text after the last of them is ignored.
         """
     def normalized(self, text: bytes) -> str:
         """Return a whole text as the rule "unicode" sees it before splitting it: without invisible

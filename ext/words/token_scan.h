@@ -170,9 +170,14 @@ typedef const uint8_t *token_copy(tokenizer *, const uint8_t *at, const uint8_t 
 static inline int is_line_space(uint8_t byte) { return byte == ' ' || (byte != '\n' && byte - 9u < 5); }
 
 /* Append the token text of text[start..end) to `self->out`. Neither end may lie inside a span,
- * which is a text without ASCII spaces or controls. All of text[0..size) must be readable. */
+ * which is a text without ASCII spaces or controls, or for "prose" inside italics. All of
+ * text[0..size) must be readable. */
 static void tokenize(tokenizer *self, const uint8_t *text, size_t start, size_t end, size_t size,
                      token_vectors vectors) {
+    if (self->is_prose && remove_italics(text + start, text + end, &self->upright)) {
+        if (self->upright.failed) return;
+        text = self->upright.bytes, start = 0, end = size = self->upright.used;
+    }
     token_copy *copy = vectors == VECTORS_AVX2 ? copy_plain_avx2 : copy_plain_portable;
     if (self->for_ngrams) copy = vectors == VECTORS_AVX2 ? copy_marked_avx2 : copy_marked_portable;
     const uint8_t *at = text + start, *last = text + end;

@@ -6,7 +6,7 @@
  * other. */
 #ifndef ENGINE_TOKEN_SEGMENTS_H
 #define ENGINE_TOKEN_SEGMENTS_H
-#include "token_typography.h"
+#include "token_italics.h"
 
 /* Placeholder in the output for a span that a dictionary must split. The span itself is kept as a
  * line of `deferred`. */
@@ -22,7 +22,7 @@ typedef struct {
     int for_ngrams, ends_sentences; /* whether TOKEN_VISIBLE and TOKEN_BREAK are needed */
     int malformed;                  /* a text had bytes that are not UTF-8 */
     token_buffer out, deferred;
-    token_buffer normal, parts, lowered; /* scratch space */
+    token_buffer normal, parts, lowered, upright; /* scratch space */
     uint16_t direct[DIRECT_CODES];
 } tokenizer;
 
@@ -177,7 +177,7 @@ static void put_span(tokenizer *self, const uint8_t *at, const uint8_t *end) {
     self->out.used = before;
     normal->used = 0;
     normalize(self->direct, at, end, &self->parts, normal);
-    if (self->is_prose) simplify_typography(self->direct, normal);
+    if (self->is_prose) simplify_typography(normal);
     if (!normal->used || put_segments(self, normal->bytes, normal->bytes + normal->used, 1) == SPAN_DONE)
         return;
     self->out.used = before;

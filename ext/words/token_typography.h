@@ -1,7 +1,7 @@
 /* The rule "prose", which finds the same words however a text was typeset.
  *
- * Before the word boundaries are found, `simplify_typography` gives all apostrophes one form and
- * removes the underscores that mark italics. Afterwards, `split_elisions` can cut l'eau in two.
+ * Before the word boundaries are found, `simplify_typography` gives all apostrophes one form, and
+ * token_italics.h removes the marks of italics. Afterwards, `split_elisions` can cut l'eau in two.
  */
 #ifndef ENGINE_TOKEN_TYPOGRAPHY_H
 #define ENGINE_TOKEN_TYPOGRAPHY_H
@@ -23,48 +23,17 @@ static inline int is_other_apostrophe(uint32_t code) {
 /* Give the characters that `simplify_typography` changes the property MAY_COMPOSE, so that their spans
  * are normalized. Curly quotes are too frequent for that: token_scan.h replaces them as it copies. */
 static void mark_typography(uint16_t *direct) {
-    const uint32_t codes[] = {'_', ACUTE_ACCENT, APOSTROPHE_LETTER, FULLWIDTH_APOSTROPHE,
-                              NARROW_NO_BREAK_SPACE};
+    const uint32_t codes[] = {ACUTE_ACCENT, APOSTROPHE_LETTER, FULLWIDTH_APOSTROPHE, NARROW_NO_BREAK_SPACE};
     for (size_t i = 0; i < ROWS(codes); i++) direct[codes[i]] |= MAY_COMPOSE;
 }
 
-/* --- apostrophes and italics ------------------------------------------------------------------ */
-
-/* Return the end of the letters, digits, marks and underscores that begin at `at`. */
-static const uint8_t *name_end(const uint16_t *direct, const uint8_t *at, const uint8_t *end) {
-    for (const uint8_t *next = at; at < end; at = next) {
-        uint32_t code = next_code(&next, end), properties = properties_of(direct, code);
-        int continues = properties & (IS_LETTER | IS_NUMBER) || (properties & KIND_MASK) == KIND_EXTEND;
-        if (code == APOSTROPHE_LETTER || (!continues && code != '_')) break;
-    }
-    return at;
-}
-
-/* Copy a run of letters, digits, marks and underscores without the underscores at its ends, and
- * return the end of the copy. If only one end has them, as in _any_body, the italics end inside the
- * word, so the inner underscores are removed too. */
-static uint8_t *copy_without_italics(const uint8_t *at, const uint8_t *end, uint8_t *to) {
-    int keeps_inner = (at[0] == '_') == (end[-1] == '_');
-    while (at < end && at[0] == '_') at++;
-    while (at < end && end[-1] == '_') end--;
-    for (; at < end; at++)
-        if (keeps_inner || *at != '_') *to++ = *at;
-    return to;
-}
-
-/* Rewrite a normalized text in place: make all apostrophes ASCII, and remove the underscores of
- * italics. Also turn each narrow no-break space into an ordinary no-break space. French puts a
- * narrow one before ! and ?, and Unicode would count it as part of the word. */
-static void simplify_typography(const uint16_t *direct, token_buffer *text) {
+/* Rewrite a normalized text in place: make all apostrophes ASCII, and turn each narrow no-break
+ * space into an ordinary no-break space. French puts a narrow one before ! and ?, and Unicode would
+ * count it as part of the word. */
+static void simplify_typography(token_buffer *text) {
     const uint8_t *at = text->bytes, *end = at + text->used;
     uint8_t *to = text->bytes;
     while (at < end) {
-        const uint8_t *behind_name = name_end(direct, at, end);
-        if (behind_name > at) {
-            to = copy_without_italics(at, behind_name, to);
-            at = behind_name;
-            continue;
-        }
         uint32_t code = next_code(&at, end);
         if (is_other_apostrophe(code)) code = '\'';
         if (code == NARROW_NO_BREAK_SPACE) code = NO_BREAK_SPACE;

@@ -2,8 +2,8 @@
 
 C headers do the work: token_scan.h is the fast path for ordinary text, token_segments.h applies
 Unicode's word boundaries to all other text, and token_characters.h normalizes characters.
-token_typography.h implements the rule "prose", token_forms.h replaces words, for example by their
-stems, and token_ngrams.h joins words into n-grams.
+token_typography.h and token_italics.h implement the rule "prose", token_forms.h replaces words, for
+example by their stems, and token_ngrams.h joins words into n-grams.
 """
 
 from busy_flag cimport enter, leave
@@ -16,7 +16,7 @@ from engine.kernels.words import isa_levels
 
 cdef extern from "token_scan.h" nogil:
     const char *C_UNICODE_VERSION "UNICODE_VERSION"
-    const size_t TEXT_SLACK
+    const size_t TEXT_SLACK, C_ITALICS_REACH "ITALICS_REACH"
     const uint8_t TOKEN_DOCUMENT_END
     ctypedef struct word_rule:
         pass
@@ -40,13 +40,14 @@ cdef extern from "token_scan.h" nogil:
         token_case letter_case
         bint keeps_numbers, has_dictionary, for_ngrams, ends_sentences, malformed, is_prose
         elision_list elided_before, elided_after
-        token_buffer out, deferred, normal, parts, lowered
+        token_buffer out, deferred, normal, parts, lowered, upright
         uint16_t *direct
 
     bint buffer_room(token_buffer *, size_t more)
     void buffer_put(token_buffer *, const char *bytes, size_t size)
     void fill_properties(uint16_t *direct)
     void mark_typography(uint16_t *direct)
+    size_t cut_outside_italics(const uint8_t *text, size_t start, size_t size)
     uint64_t elision_key(const uint8_t *word, size_t length)
     void split_elisions(elision_list *before, elision_list *after, uint8_t *text, size_t size)
     void normalize(uint16_t *direct, uint8_t *at, uint8_t *end, token_buffer *, token_buffer *out)
@@ -89,6 +90,7 @@ cdef extern from "token_ngrams.h" nogil:
 
 UNICODE_VERSION = C_UNICODE_VERSION.decode()
 PADDING = bytes(TEXT_SLACK)
+ITALICS_REACH = C_ITALICS_REACH
 CASES = ("keep", "fold", "lower", "turkic")
 
 cdef enum:
@@ -124,6 +126,10 @@ cdef int add_elision(elision_list *listed, bytes word) except -1:
     listed.keys[listed.count] = elision_key(word, len(word))
     listed.count += 1
     return 0
+
+
+def prose_cut(bytes text not None, size_t start):
+    return cut_outside_italics(text, min(start, <size_t>len(text)), len(text))
 
 
 cdef class Tokenizer:
@@ -168,6 +174,7 @@ cdef class Tokenizer:
             free(self.state.normal.bytes)
             free(self.state.parts.bytes)
             free(self.state.lowered.bytes)
+            free(self.state.upright.bytes)
             free(self.state)
 
     @property
@@ -184,6 +191,7 @@ cdef class Tokenizer:
         empty(&self.state.normal)
         empty(&self.state.parts)
         empty(&self.state.lowered)
+        empty(&self.state.upright)
         return take(&self.state.out, padding)
 
     def tokens(self, bytes text not None, ends=None):

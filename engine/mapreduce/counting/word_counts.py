@@ -9,7 +9,7 @@ from engine.errors import JobFailed, RefusedError, UsageError
 from engine.json_text import json_text
 from engine.kernels.frequencies import Batch
 from engine.mapreduce import client
-from engine.mapreduce.apps.text_job import NOT_SET, STOP_WORDS_COUNTER, YES
+from engine.mapreduce.apps.text_job import NOT_SET, STOP_WORDS_COUNTER
 from engine.mapreduce.counting.sorted_table import SortedTable, TableSource
 from engine.mapreduce.counting.table_tasks import BATCH_ROWS
 from engine.mapreduce.counting.table_threads import ThreadRunner
@@ -29,7 +29,7 @@ from engine.terminal import print_notice
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
-DEFAULT_OPTIONS = {"words": "unicode", "extract": "yes"}
+DEFAULT_OPTIONS = {"words": "prose", "extract": "yes"}
 COLUMNS = ("word", "count", "documents", "per_million")
 COMPARISON_COLUMNS = (
     "word", "count", "other_count", "per_million", "other_per_million", "log_likelihood",
@@ -67,9 +67,7 @@ class WordCounts:
         collocations: bool = False,
         min_documents: int = 1,
     ) -> None:
-        given = dict(request.options)
-        rule = {"words": "prose"} if _needs_prose(given, bool(against)) else {}
-        options = DEFAULT_OPTIONS | rule | given | {"table": "yes"}
+        options = DEFAULT_OPTIONS | dict(request.options) | {"table": "yes"}
         # The job keeps rare words, since they are part of the totals.
         self.min_count = _min_count(options.pop("min_count", "1"))
         self.min_documents = min(min_documents, _NUMBER_MAX)
@@ -262,23 +260,6 @@ def corpus_name(request: Request) -> str:
     first, *rest = request.inputs
     name = "standard input" if first == "-" else public_name(first)
     return f"{name} and {len(rest):,} more" if rest else name
-
-
-def _needs_prose(options: dict[str, str], is_comparison: bool) -> bool:
-    """Return whether a count should use the word rule "prose" by default instead of "unicode".
-
-    That is so for comparisons, for Project Gutenberg's books, and for languages with elisions,
-    where "unicode" would give wrong results.
-    """
-    if "word_pattern" in options:
-        return False
-    if is_comparison or options.get("strip_gutenberg", "no").lower() in YES:
-        return True
-    if "language" not in options:
-        return False
-    from engine.mapreduce.apps.word_finder import elisions_of
-
-    return bool(elisions_of(options["language"]))
 
 
 def _min_count(text: str) -> int:

@@ -8,12 +8,20 @@ from random import Random
 import pytest
 from support import ci_or_full
 
-from engine.kernels.tokens import CASES, PADDING, FormCache, NgramRule, Tokenizer
+from engine.kernels.tokens import (
+    CASES,
+    ITALICS_REACH,
+    PADDING,
+    FormCache,
+    NgramRule,
+    Tokenizer,
+    prose_cut,
+)
 from engine.mapreduce.apps.word_finder import elisions_of
 
 PIECES = [
-    *"aIl0_.,'’‘ʼ´＇\u202f \né\u0301\xadאΣ\"-",
-    *("word", "l’", "d'", "__", " _", "_ ", "x" * 40, "\n\n"),
+    *"aIl0.,'’‘ʼ´＇\u202f \né\u0301\xadאΣ\"-",
+    *("word", "l’", "d'", "a_b", " __a__ ", "x" * 40, "\n\n"),
 ]
 
 
@@ -28,14 +36,8 @@ def found(text, rule="prose", **options):
 
 def simplified(text):
     """Return a text whose words by the rule "unicode" are those of the rule "prose"."""
-
-    def without_italics(name):
-        inner = name[0].strip("_")
-        return inner if name[0].startswith("_") == name[0].endswith("_") else inner.replace("_", "")
-
     text = unicodedata.normalize("NFC", text.replace("\xad", ""))
-    text = re.sub("[’‘ʼ´＇]", "'", text).replace("\u202f", "\xa0")
-    return re.sub("[\\w\u0301]+", without_italics, text)
+    return re.sub("[’‘ʼ´＇]", "'", text).replace("\u202f", "\xa0")
 
 
 @pytest.mark.parametrize("lead", ["", "-  " * 20], ids=["short", "in vectors"])
@@ -43,8 +45,7 @@ def simplified(text):
     ("text", "language", "expected"),
     [
         ("don’t don‘t donʼt don´t don＇t ‘tis dogs’", "en", "don't " * 5 + "tis dogs"),
-        ("_you_ _New York_, __bold__ _I_’m _i.e._ ___", "en", "you New York bold I'm i.e"),
-        ("_any_body gentle_men_! snake_case _a_b_", "en", "anybody gentlemen snake_case a_b"),
+        ("_you_ _New York_, _I_’m _i.e._ ___ _émoi_", "en", "you New York I'm i.e émoi"),
         ("Quoi\u202f? «\u202foui\u202f» M.\u202fHomais", "en", "Quoi oui M Homais"),
         ("l'eau L’_Iliade_ qu'il Ç'a JUSQU'ICI", "fr", "l eau L Iliade qu il Ç a JUSQU ICI"),
         ("qu'aujourd’hui quelqu'un O'Brien", "fr-CA", "qu aujourd'hui quelqu'un O'Brien"),
@@ -65,11 +66,46 @@ def test_words_and_pairs_are_those_of_the_simplified_text(case, isa):
     prose, unicode = Tokenizer("prose", **options, isa=isa), Tokenizer(**options, isa="none")
     for _ in range(ci_or_full(1000, 50_000)):
         text = "".join(rng.choices(rng.sample(PIECES, rng.randint(2, 10)), k=rng.randrange(100)))
-        if "_\u0301" in text.replace("\xad", ""):  # the reference would compose it with a letter
-            continue
         tokens, expected = prose.tokens(text.encode()), unicode.tokens(simplified(text).encode())
         assert listed(tokens) == listed(expected), text
         assert [*map(listed, pairs.ngrams(tokens))] == [*map(listed, pairs.ngrams(expected))], text
+
+
+ITALICS = [
+    "_Moby\nDick_", "_Moby\r\n    Dick_,", "“_won't,_”", "[_Exit._]", "_tap, tap_", "a--_b_--c",
+    "_Poems (1820)_[1]", '_"No," he said_', "gentle_men!_", "[Airily_._]", "«_да нет_»", "..._a_",
+    f"_{'word ' * 199}word_",
+]  # fmt: skip
+NAMES = [
+    "__init__", "_private", "_a_b", "snake_case", "from_", "_a_b_", "a_b_", "é_a_", "_a_é", "_ a_",
+    "_a _", "_x = y_", "_a, b_ = f()", "_f(x, y_)", "f(_a) or b_", "_a[0], b_", "self._a, b_",
+    '"_a", "b_"', "_, a_", "_a\n\nb_", "_a\r\n \r\nb_", "_a\fb_", "_a b_c d_", "_a b__",
+    f"_{'word ' * 200}word_",
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("isa", ["none", "portable", ""])
+@pytest.mark.parametrize("lead", ["", "-  " * 20], ids=["short", "in vectors"])
+def test_only_underscores_around_a_phrase_are_removed(lead, isa):
+    for text in ITALICS + NAMES:
+        expected = found(text.replace("_", "") if text in ITALICS else text, "unicode")
+        assert found(f"{lead}{text} {lead}", isa=isa) == expected, text
+
+
+def test_italics_end_with_their_document():
+    assert listed(Tokenizer("prose").tokens(b"_a b_ _c_ ", [3, 6, 10])) == ["_a", "b_", "c"]
+
+
+def test_words_do_not_depend_on_the_cuts():
+    rng, tokenizer = Random(1), Tokenizer("prose")
+    pieces = [*ITALICS, *NAMES, *"_ \n=é" * 5, "_a ", " a_", "word " * 100]
+    assert prose_cut(b"_a b_ c" + bytes(ITALICS_REACH), 1) == 6
+    for _ in range(ci_or_full(100, 5000)):
+        text = "".join(rng.choices(rng.sample(pieces, 8), k=300)).encode() + b" " * ITALICS_REACH
+        words, rest = [], text
+        while cut := prose_cut(rest, rng.randrange(1, 300)):
+            words, rest = words + listed(tokenizer.tokens(rest[:cut])), rest[cut:]
+        assert words + listed(tokenizer.tokens(rest)) == listed(tokenizer.tokens(text)), text
 
 
 @pytest.mark.parametrize("piece", ["a’", "a_", "_", "l'"])

@@ -1,5 +1,6 @@
 """Tests of the rule "prose" in `engine count`."""
 
+import re
 from pydoc_data.topics import topics
 
 import pytest
@@ -27,7 +28,7 @@ def test_editions_that_differ_in_typography_have_no_keywords():
     write("typeset.txt", typeset)
     write(
         "typed.txt",
-        typeset.replace("’", "'").replace("‘", "'").replace("*", "_ ").replace("_ ", " _"),
+        re.sub(r"(?<= )\*(\w+)\*(?= )", r"_\1_", typeset.replace("’", "'").replace("‘", "'")),
     )
 
     def keywords(**options):
@@ -39,21 +40,18 @@ def test_editions_that_differ_in_typography_have_no_keywords():
         ]
 
     assert keywords() == []
-    assert {"doesn’t", "doesn't", "_self"} <= set(keywords(words="unicode"))
+    assert {"doesn’t", "doesn't", "_self_"} <= set(keywords(words="unicode"))
 
 
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
-        ({}, APART),
-        ({"strip_gutenberg": True}, {"don't": 2, "you": 2}),
-        ({"language": "it"}, {"don't": 2, "you": 2}),
-        ({"language": "de", "lower": True}, APART),
-        ({"strip_gutenberg": True, "words": "unicode"}, APART),
+        ({}, {"don't": 2, "you": 2}),
+        ({"words": "unicode"}, APART),
         ({"strip_gutenberg": True, "word_pattern": r"\S+t\b"}, {"don't": 1, "don’t": 1}),
     ],
 )
-def test_default_rule_follows_the_options(options, expected):
+def test_default_rule_is_prose(options, expected):
     text = BOOK.format(MIXED) if options.get("strip_gutenberg") else MIXED
     assert count(write("a.txt", text), **options) == expected
 
