@@ -188,9 +188,10 @@ def text_arguments(parser: Declarations) -> None:
         "letters and their combining marks) or letters (a run of letters)"
     )
     parser.option("--words", "RULE", help_text, choices=("unicode", "prose", "marks", "letters"))
-    help_text = "take each match of this regular expression (or of its group) in a line as a word"
+    help_text = "take each match of this regular expression (or of its plain group) as a word"
     parser.option("--word-pattern", "REGEX", help_text)
-    parser.flag("--lower", "convert words to lower case")
+    help_text = "convert words to lower case; --no-lower makes --stem and --lemmas keep the case"
+    parser.switch("--lower", help_text)
     help_text = (
         "language of the text: with fr, it or ca, elisions such as l'eau become two words; "
         "with tr or az, --lower turns I into a dotless i"
@@ -343,6 +344,8 @@ def make_request(flags: Namespace) -> Request:
     options = [(name, _option_text(one)) for name, one in given if one not in (None, False, [])]
     if flags.extract is not None:
         options.append(("extract", "yes" if flags.extract else "no"))
+    if flags.lower is False:
+        options.append(("lower", "no"))
     dialect = [(name, getattr(flags, name.replace("-", "_"))) for name in CSV_FLAGS]
     fields["options"] = (*flags.set, *options, *(one for one in dialect if one[1] is not None))
     fields["spark_settings"] = tuple(getattr(flags, "conf", ()))

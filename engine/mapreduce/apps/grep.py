@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, ClassVar
 
 from engine.errors import UsageError
+from engine.mapreduce.apps.patterns import compile_pattern
 from engine.mapreduce.apps.text_job import NOT_SET, TEXT_OPTIONS, TextJob, text_option
 from engine.mapreduce.inputs.records.line_records import split_lines
 from engine.mapreduce.job import Pair
@@ -33,12 +34,8 @@ class Grep(TextJob):
         self._engine_has_field = bool(text_option(self, "field"))
         if not self.settings["pattern"]:
             raise UsageError("grep: no pattern; give one with --set pattern=REGEX.")
-        try:
-            self._search = re.compile(search_pattern(self)).search
-        except re.error as error:
-            raise UsageError(
-                f"grep: pattern {self.settings['pattern']!r} is not a regular expression: {error}."
-            ) from error
+        compile_pattern(self.settings["pattern"], "grep: pattern")
+        self._search = re.compile(search_pattern(self)).search
 
     def map(self, document: str, record: str) -> Iterator[Pair]:
         """Yield (document, line) if the line matches. With `--field`, a record may have several

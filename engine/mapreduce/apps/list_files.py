@@ -1,24 +1,19 @@
-"""Reads the file of `--stop-words` or `--lemmas`, which may be compressed or UTF-16."""
+"""Reads the file of `--stop-words` or `--lemmas`, which may be compressed."""
 
 from __future__ import annotations
 
-import os
-from functools import partial
-
 from engine.bounded_input import over_limit, read_limited
 from engine.errors import UsageError, unreadable_file
-from engine.kernels.lines import is_utf8
-from engine.mapreduce.inputs.blocks import Reading, RecordTooLong
-from engine.mapreduce.inputs.decoding.unpacking import open_data
-from engine.mapreduce.inputs.documents import DocumentReader
-from engine.mapreduce.inputs.input_files import InputFile
-from engine.mapreduce.inputs.records.record_formats import LINES
+from engine.mapreduce.inputs.decoding.decompression import DamagedInput
+from engine.mapreduce.inputs.decoding.unpacking import Unpacker, open_data
+from engine.text_decoding import decode_text
 
 
-def read_list_file(flag: str, path: str, bytes_max: int, content: str) -> bytes:
-    """Return the UTF-8 text of the file that a flag names. Raises an EngineError.
+def read_list_file(flag: str, path: str, bytes_max: int, content: str) -> str:
+    """Return the text of the file that a flag names, with newlines as line ends. Raises an
+    EngineError.
 
-    `content` describes the expected list, for the message about a missing file.
+    `content` describes the expected list, for messages.
     """
     name = f"{flag} {path}"
     try:
@@ -27,16 +22,16 @@ def read_list_file(flag: str, path: str, bytes_max: int, content: str) -> bytes:
     except OSError as error:
         missing = f"{name}: no such file; name a text file with {content}."
         raise unreadable_file(path, error, missing=missing) from error
-    entry, data = InputFile(os.path.abspath(path), (len(stored), 0, 0)), bytearray()
-    open_file = partial(open_data, entry.path, stored)
-    too_large = UsageError(f"{over_limit(name, None, bytes_max)}.")
+    texts, left = [], bytes_max
     try:
-        for block in DocumentReader(Reading(LINES)).read(entry, "", open_file, bytes_max):
-            data += block.data + b"\n"
-            if len(data) > bytes_max + 1:
-                raise too_large
-    except RecordTooLong:
-        raise too_large from None
-    if not is_utf8(data):
-        raise UsageError(f"{name}: is not UTF-8; save it as plain text (UTF-8).")
-    return bytes(data)
+        for found in Unpacker(None, type(None)).unpack(open_data(path, stored)):
+            data = found.source.read(left + 1)
+            if (left := left - len(data)) < 0:
+                raise UsageError(f"{over_limit(name, None, bytes_max)}.")
+            texts.append(decode_text(data, name))
+    except DamagedInput as error:
+        raise UsageError(f"{name}: is damaged ({error}); copy the file again.") from error
+    text = "\n".join(texts)
+    if "\0" in text:
+        raise UsageError(f"{name}: is not text; name a text file with {content}.")
+    return text.replace("\r\n", "\n").replace("\r", "\n").replace("\N{BYTE ORDER MARK}", "")

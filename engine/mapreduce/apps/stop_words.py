@@ -71,10 +71,10 @@ def _list_of(language: str) -> list[str]:
 def read_stop_words(path: str) -> str:
     """Return the text of a list of words, without the comments that begin with # or |.
 
-    The file may be a JSON list, and compressed or UTF-16 like an input. Raises an EngineError.
+    The file may be a JSON list. Raises an EngineError.
     """
-    data = read_list_file("--stop-words", path, BYTES_MAX, "the words to leave out")
-    if data.lstrip().startswith(b"["):
+    text = read_list_file("--stop-words", path, BYTES_MAX, "the words to leave out")
+    if text.lstrip().startswith("["):
         with suppress(ValueError, TypeError):
-            return "\n".join(parse_json(data))
-    return re.sub(r"[#|].*", "", data.decode())
+            return "\n".join(parse_json(text.encode()))
+    return re.sub(r"[#|].*", "", text)

@@ -103,6 +103,11 @@ def text_option(job: Job, name: str) -> Any:
         raise UsageError(f"wordcount: option {name} is a whole number, not {value!r}.") from None
 
 
+def is_switched_off(job: Job, name: str) -> bool:
+    """Return whether a built-in switch is set to no, as opposed to not set."""
+    return str(_setting(job, name)).lower() in NO
+
+
 def ngram_sizes(job: Job) -> tuple[int, int]:
     """Return the number of words in the shortest and in the longest n-grams of a job."""
     if (value := _setting(job, "ngram")) == NOT_SET:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
 from itertools import islice, pairwise
 
 from engine.errors import UsageError
 from engine.kernels.tokens import PADDING, NgramRule, Tokenizer
-from engine.mapreduce.apps.text_job import ngram_sizes, text_option
-from engine.mapreduce.inputs.input_warnings import LEMMA_FOUND
+from engine.mapreduce.apps.text_job import is_switched_off, ngram_sizes, text_option
 from engine.mapreduce.job import Job
 from engine.mapreduce.messages import InputNote
 from engine.record import Record
@@ -60,6 +59,8 @@ class WordRule(Record):
     elisions: tuple[str, ...] = ()
     stem: str = ""
     """Name of a Snowball algorithm, or ""."""
+    form_case: str = "keep"
+    """The lower case that `--stem` and `--lemmas` apply themselves, if no option sets the case."""
 
 
 def elisions_of(language: str) -> tuple[str, ...]:
@@ -80,9 +81,13 @@ def word_rule_of(job: Job, fold_case: bool) -> WordRule:
     lower, language = text_option(job, "lower"), text_option(job, "language")
     if lower and fold_case:
         raise UsageError("--lower and --fold-case exclude each other; give --lower for a table.")
+    stem = _stem_of(job)
+    has_forms = bool(stem or text_option(job, "lemmas"))
+    implies_lower = has_forms and not (lower or fold_case or is_switched_off(job, "lower"))
+    lower_case = "turkic" if _language_name(language or stem) in _TURKIC else "lower"
     case = "keep"
     if lower:
-        case = "lower"
+        case = lower_case
     elif fold_case:
         case = "fold"
     words, pattern = job.settings["words"], text_option(job, "word_pattern")
@@ -90,13 +95,12 @@ def word_rule_of(job: Job, fold_case: bool) -> WordRule:
         _check_pattern(pattern)
     elisions = elisions_of(language or "") if words == "prose" and not pattern else ()
     if language is not None and not elisions:
-        _check_language(language, lower or (words == "prose" and not pattern))
-        if lower and _language_name(language) in _TURKIC:
-            case = "turkic"
+        _check_language(language, lower or implies_lower or (words == "prose" and not pattern))
     numbers, dictionary = (not text_option(job, name) for name in ("no_numbers", "no_dictionary"))
     breaks = (text_option(job, "ngram_per_line"), text_option(job, "ngram_per_sentence"))
     rule = WordRule(words, case, pattern or "", numbers, dictionary, ngram_sizes(job), *breaks)
-    return rule._replace(elisions=elisions, stem=_stem_of(job))
+    form_case = lower_case if implies_lower else "keep"
+    return rule._replace(elisions=elisions, stem=stem, form_case=form_case)
 
 
 def _check_language(language: str, is_used: bool) -> None:
@@ -125,16 +129,11 @@ def _stem_of(job: Job) -> str:
 
 
 def _check_pattern(pattern: str) -> None:
-    try:
-        groups = re.compile(pattern).groups
-    except (re.error, OverflowError, RecursionError) as error:
-        problem = f"is not a regular expression of Python ({error}); correct it"
-        raise UsageError(f"--word-pattern {pattern!r} {problem}.") from error
+    from engine.mapreduce.apps.patterns import compile_pattern, word_group
+
     if not pattern:
         raise UsageError("--word-pattern is empty: perhaps a variable of the shell is not set.")
-    if groups > 1:
-        problem = f"has {groups} groups, but only one can be the word; write the others as (?:…)"
-        raise UsageError(f"--word-pattern {pattern!r} {problem}.")
+    word_group(compile_pattern(pattern, "--word-pattern"))
 
 
 class WordFinder:
@@ -162,7 +161,7 @@ class WordFinder:
         self.has_ngrams = rule.sizes[1] > 1
         self.tokenizer = Tokenizer(
             "unicode" if rule.pattern else rule.words,
-            case=rule.case,
+            case="keep" if rule.pattern and self._matches_as_written else rule.case,
             numbers=rule.numbers,
             dictionary=self._segment if rule.dictionary else None,
             for_ngrams=self.has_ngrams,
@@ -179,11 +178,8 @@ class WordFinder:
         return memory if self.forms is None else max(memory - self.forms.memory, memory // 4)
 
     def lemma_notes(self) -> list[InputNote]:
-        """Return a note that says whether any word so far was found in the list of `--lemmas`, so
-        that the job can warn if none was. Without such a list, there is no note."""
-        if self.forms is None or self.rule.stem:
-            return []
-        return [InputNote(LEMMA_FOUND, "", int(self.forms.has_found_lemma))]
+        """Return no note."""
+        return []
 
     def find(self, text: str) -> list[str]:
         """Return the words or n-grams of a text, in order."""
@@ -251,8 +247,41 @@ class WordFinder:
     # --- a pattern ---
 
     @cached_property
+    def _matches_as_written(self) -> bool:
+        """Return whether the case is changed in the matches of the pattern, and not in the text."""
+        from engine.mapreduce.apps.patterns import selects_capitals
+
+        return self.rule.case != "keep" and selects_capitals(self.rule.pattern)
+
+    @cached_property
+    def _cased(self) -> Callable[[bytes], str]:
+        return Tokenizer(case=self.rule.case).normalized
+
+    @cached_property
     def _pattern(self) -> re.Pattern[str]:
-        return re.compile(self.rule.pattern)
+        from engine.mapreduce.apps.patterns import needs_ignore_case
+
+        pattern = self.rule.pattern
+        if self.rule.case == "keep" or self._matches_as_written:
+            return re.compile(pattern)
+        # The flag makes matching slower.
+        is_needed = needs_ignore_case(
+            pattern, lambda text: self._cased(text.encode(errors="replace"))
+        )
+        return re.compile(pattern, re.IGNORECASE if is_needed else 0)
+
+    @cached_property
+    def _group(self) -> int:
+        from engine.mapreduce.apps.patterns import word_group
+
+        return word_group(self._pattern)
+
+    @cached_property
+    def _find_all(self) -> Callable[[str], list[str]]:
+        pattern, group = self._pattern, self._group
+        if pattern.groups == group <= 1:
+            return pattern.findall
+        return lambda line: [match[group] or "" for match in pattern.finditer(line)]
 
     @cached_property
     def _spaces(self) -> dict[int, str]:
@@ -270,21 +299,22 @@ class WordFinder:
 
     def _match(self, text: bytes) -> bytes:
         lines = self.tokenizer.normalized(text).replace("\r\n", "\n").replace("\r", "\n")
-        return "\n".join("\0".join(self._match_line(line)) for line in lines.split("\n")).encode()
+        found = "\n".join("\0".join(self._match_line(line)) for line in lines.split("\n")).encode()
+        return self._cased(found).encode() if self._matches_as_written else found
 
     def _match_line(self, line: str) -> Iterable[str]:
         if self.rule.numbers and not self.has_ngrams and line.isprintable():
-            return self._pattern.findall(line)
+            return self._find_all(line)
         return self._match_with_breaks(line)
 
     def _match_with_breaks(self, line: str) -> Iterator[str]:
         end = 0
         for match in self._pattern.finditer(line):
-            if word := match[self._pattern.groups]:
-                yield self._gap(line[end : match.start(self._pattern.groups)])
+            if word := match[self._group]:
+                yield self._gap(line[end : match.start(self._group)])
                 is_left_out = not self.rule.numbers and _is_number(word)
                 yield _BREAK if is_left_out else word.translate(self._spaces)
-                end = match.end(self._pattern.groups)
+                end = match.end(self._group)
         yield self._gap(line[end:])
 
     def _gap(self, text: str) -> str:

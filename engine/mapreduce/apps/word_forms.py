@@ -5,8 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from engine.errors import UsageError
-from engine.kernels.tokens import FormCache
-from engine.static_typing import Any
+from engine.kernels.tokens import FormCache, Tokenizer
+from engine.static_typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from engine.mapreduce.apps.word_finder import WordRule
 
 STOP_WORD = "\N{SOFT HYPHEN}"
 """Placeholder that replaces every stop word when words are stemmed or lemmatized.
@@ -20,7 +23,7 @@ worker's memory."""
 
 
 class WordForms:
-    """Replaces words by their stems from the Snowball algorithm `stem`, or else by their lemmas
+    """Replaces words by their stems from the Snowball algorithm of `rule`, or else by their lemmas
     from the packed list `lemmas`.
 
     `offered` is the memory of the worker, and the attribute `memory` says how much of it this
@@ -28,44 +31,56 @@ class WordForms:
     """
 
     def __init__(
-        self,
-        stem: str,
-        lemmas: bytes,
-        elisions: Iterable[str],
-        stop_words: Iterable[str],
-        offered: int,
+        self, rule: WordRule, lemmas: bytes, stop_words: Iterable[str], offered: int
     ) -> None:
         self._stop_words = frozenset(word.encode() for word in stop_words)
-        self.has_found_lemma = False
+        self._case, self._tokenizer = rule.form_case, Tokenizer(case=rule.form_case)
         self.memory = offered // _CACHE_SHARE
-        self._base_of: Callable[[bytes], bytes]
-        if stem:
-            self._base_of = _load_stemmer(stem).stemWord
-        else:
-            self._base_of = self._lemmatizer(lemmas, elisions)
-        replace = self._unless_stop_word if self._stop_words else self._base_of
-        self.replaced = FormCache(replace, self.memory).replaced
-        if lemmas:
-            from engine.mapreduce.apps.lemmas import lemmas_memory
+        self.replaced = FormCache(self._stem if rule.stem else self._lemma, self.memory).replaced
+        if rule.stem:
+            self._stem_word: Callable[[bytes], bytes] = _load_stemmer(rule.stem).stemWord
+            return
+        from engine.mapreduce.apps.lemmas import lemmas_memory, unpack_lemmas
 
-            self.memory += lemmas_memory(lemmas)
+        self._lemmas = unpack_lemmas(lemmas, rule.elisions)
+        self.memory += lemmas_memory(lemmas)
 
-    def _unless_stop_word(self, form: bytes) -> bytes:
-        base = self._base_of(form)  # also for a stop word, since it may set `has_found_lemma`
-        return STOP_WORD.encode() if form in self._stop_words else base
+    def _lower(self, word: bytes) -> bytes:
+        """Return a word in lower case, unless an option of the job has decided its case."""
+        if self._case == "keep":
+            return word
+        if self._case == "lower" and word.isascii():
+            return word.lower()
+        return self._tokenizer.normalized(word).encode()
 
-    def _lemmatizer(self, packed: bytes, elisions: Iterable[str]) -> Callable[[bytes], bytes]:
-        from engine.mapreduce.apps.lemmas import unpack_lemmas, with_straight_apostrophes
+    def _stem(self, form: bytes) -> bytes:
+        if (word := _straightened(self._lower(form))) in self._stop_words:
+            return STOP_WORD.encode()
+        return self._stem_word(word) or word
 
-        lemmas = unpack_lemmas(packed, elisions)
+    def _lemma(self, form: bytes) -> bytes:
+        word = self._lower(form)
+        lemma = self._lemmas.get(_straightened(form))
+        if lemma is None and self._case != "keep":
+            text = _straightened(word).decode()
+            spellings = (one.encode() for one in (text, text.capitalize(), text.upper()))
+            lemma = next(filter(None, map(self._lemmas.get, spellings)), None)
+        if _straightened(word) in self._stop_words:
+            return STOP_WORD.encode()
+        if lemma and self._lower(lemma) in self._stop_words:
+            return STOP_WORD.encode()
+        return lemma or word
 
-        def lemma_of(form: bytes) -> bytes:
-            lemma = lemmas.get(with_straight_apostrophes(form), b"")
-            if lemma:
-                self.has_found_lemma = True
-            return STOP_WORD.encode() if lemma in self._stop_words else lemma
 
-        return lemma_of
+def with_straight_apostrophes(text: str) -> str:
+    """Replace all apostrophes by that of ASCII, as the rule "prose" does."""
+    for apostrophe in "’‘ʼ´＇":
+        text = text.replace(apostrophe, "'")
+    return text
+
+
+def _straightened(word: bytes) -> bytes:
+    return word if word.isascii() else with_straight_apostrophes(word.decode()).encode()
 
 
 def stemmer_name(algorithm: str) -> str:

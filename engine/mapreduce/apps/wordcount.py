@@ -287,7 +287,8 @@ def _word_splitter(job: WordJob) -> Find:
     from engine.mapreduce.apps.word_finder import WordFinder
 
     pattern = r"\S+" if rule.pattern else ""
-    finder = WordFinder(rule._replace(sizes=(1, 1), pattern=pattern, numbers=True))
+    case = rule.case if rule.form_case == "keep" else rule.form_case
+    finder = WordFinder(rule._replace(sizes=(1, 1), pattern=pattern, numbers=True, case=case))
     finder.path = "The list of --stop-words"
     return finder.find
 
@@ -331,7 +332,7 @@ def make_finder(job: Job, rule: WordRule, isa: str = "", memory: int = 64 << 20)
         return WordFinder(rule, stop_words, isa)
     from engine.mapreduce.apps.word_forms import STOP_WORD, WordForms
 
-    forms = WordForms(rule.stem, lemmas, rule.elisions, stop_words, memory)
+    forms = WordForms(rule, lemmas, stop_words, memory)
     return WordFinder(rule, [STOP_WORD] if stop_words else [], isa, forms)
 
 

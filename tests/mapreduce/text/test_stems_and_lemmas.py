@@ -125,6 +125,11 @@ TABBED = "go\tgoes\ngo\twent\nbe\tis\nbe\tisn't\n"
         'go,"goes, went"\nbe,"is, isn\'t"',
         "My list\nform\tlemma\ngoes\tgo\nwent\tgo\nis\tbe\nisn't\tbe",
         '"","token","lemma"\n"1","goes","go"\n"2","went","go"\n"3","is","be"\n"4","isn\'t","be"',
+        "GO 0\n\tGOES 0\n\tWENT 0\nTHE 0\nBE 0\n\tIS 0\n\tISN'T 0\n",
+        "go\n    goes, went\nbe\n    is\n    isn't\n",
+        "go,\n,goes\n,went\n,\nbe,\n,is\n,isn't\n",
+        "  go goes went\r  be is isn't\r",
+        "go goes went\nwend wended\nlie lay\nbe, is, isn't",
         json.dumps({"go": ["goes", "went"], "is": "be", "isn't": "be"}),
     ],
 )
@@ -136,11 +141,6 @@ def test_list_as_people_save_it_gives_the_same_lemmas(content):
 def test_elided_forms_of_a_list_match_the_words_that_prose_cuts_off():
     found = count(write("a.txt", "l'eau Qu’il"), language="fr", lemmas={"l’": "le", "Qu'": "que"})
     assert found == {"le": 1, "eau": 1, "que": 1, "il": 1}
-
-
-def test_list_whose_forms_are_all_stop_words_gives_no_warning(capsys):
-    assert count(write("a.txt", "it is"), lemmas={"is": "be"}, stop_words=["is"]) == {"it": 1}
-    assert capsys.readouterr().err == ""
 
 
 @pytest.mark.parametrize("listed", [{}, {"ran": None}])
@@ -160,16 +160,24 @@ def test_lemma_of_two_words_is_one_word_of_an_ngram():
         ("goes\tgo\nwent\tgo\n", {}, "first column seems to have the forms"),
         ("form\tlemma\nwent\tVERB\tgo\n", {}, "3 columns, but the header has 2"),
         ("1\twent\tgo\n2\thome\thome\n", {}, "numbers instead of lemmas"),
+        ("go\twent\t12\nbe\tis\t345\n", {}, "a column of numbers"),
+        ("went VERB go\nran VERB run\n", {}, "column 2 seems to have tags"),
+        ("go: goes went\nbe: is was\n", {}, "spaces in most forms"),
+        ("go, goes\n  went, gone\nbe, is\n", {}, "unclear whether '  went, gone' begins"),
+        ("go\n\twent\nsee\n\tsaw\nbe, is\n", {}, "'be, is' does not fit"),
+        ("go\twent\nsee\tsaw\nbe is\n", {}, "'be is' does not fit"),
+        (gzip.compress(TABBED.encode())[:-9], {}, "damaged"),
+        (bytes(range(32)), {}, "not text"),
         ("go\nbe\n", {}, "has no forms"),
         ("", {}, "has no forms"),
         ('{"go": 1}', {}, "neither a lemma nor a list"),
         ('{"go": ', {}, "not valid JSON"),
-        (b"caf\xe9\tcaf\xe9s", {}, "not UTF-8"),
+        (b"caf\xe9\tcaf\xe9s", {}, "line 1 is not UTF-8"),
         (TABBED * 10, {"limit": 100}, "limit"),
         (TABBED * 100_000, {"memory": 32 << 20}, "add --memory"),
         (TABBED, {"stem": "english"}, "exclude each other"),
     ],
-    ids=range(11),
+    ids=range(19),
 )
 def test_unusable_list_is_refused(content, options, words, monkeypatch):
     monkeypatch.setattr(lemmas, "BYTES_MAX", options.pop("limit", lemmas.BYTES_MAX))
@@ -178,10 +186,41 @@ def test_unusable_list_is_refused(content, options, words, monkeypatch):
 
 
 @pytest.mark.parametrize("job", ["wordcount", "index"])
-def test_list_that_matches_no_word_gives_a_warning(job, capsys):
-    flags = f"{job} {write('a.txt', 'Went')} --lemmas {write('list', TABBED)} --force --out out"
-    assert "no word was in the list" in command(capsys, flags).err
-    assert command(capsys, f"{flags} --lower").err == ""
+def test_list_that_matches_no_word_changes_none(job, capsys):
+    assert set(counts(write("a.txt", "home"), job=job, lemmas=write("list", TABBED))) == {"home"}
+    assert command(capsys, f"{job} a.txt --lemmas list --out out").err == ""
+
+
+@pytest.mark.parametrize("job", ["wordcount", PythonCount, "index"])
+@pytest.mark.parametrize("words", ["prose", "unicode", "marks", "letters"])
+def test_stems_and_lemmas_need_no_flag_for_case_and_apostrophes(job, words):
+    text, rest = (
+        write("a.txt", "The Run RUNNING whale’s whaleʼs"),
+        {"s"} if words[0] in "ml" else set(),
+    )
+    options = {"job": job, "words": words, "stop_words": write("stop", "THE")}
+    assert set(counts(text, stem="english", **options)) == {"run", "whale", *rest}
+    listed = write("list", "run running\nwhale whale's")
+    assert set(counts(text, lemmas=listed, **options)) == {"run", "whale", *rest}
+
+
+def test_lemmas_keep_the_case_of_the_list_and_tell_nouns_from_verbs():
+    listed = write("list", "Haus Häuser\nFliege Fliegen\nfliegen flog\nder die\nBerlin")
+    text = write("a.txt", "Die Häuser HÄUSER Haus Fliegen fliegen Flog Berlin Und und")
+    expected = {"der": 1, "Haus": 3, "Fliege": 1, "fliegen": 2, "Berlin": 1, "und": 2}
+    assert count(text, lemmas=listed) == expected
+    assert count(text, lemmas=listed, stop_words=["haus", "der"]).total() == 6
+
+
+def test_turkish_stems_get_the_dotless_i():
+    assert count(write("a.txt", "IŞIKLAR ışıklar"), stem="turkish") == {"ışık": 2}
+
+
+def test_no_lower_keeps_the_case(capsys):
+    text = write("a.txt", "Cats cats Went")
+    assert count(text, lemmas={"went": "go"}, lower=False) == {"Cats": 1, "cats": 1, "Went": 1}
+    done = command(capsys, f"wordcount {text} --stem english --no-lower --top 3")
+    assert {"Cat", "cat", "Went"} <= set(done.out.split())
 
 
 def test_resume_refuses_a_list_that_has_changed():
