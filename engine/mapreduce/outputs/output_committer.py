@@ -170,9 +170,9 @@ class OutputDirectory:
                     f"{self.path} holds the output of a job: name another --out, "
                     "or replace it with --force."
                 )
-            DirectoryLock(self.job_path).close()  # RefusedError if the job still runs
             if self.was_refused():
                 return manifest, journal
+            DirectoryLock(self.job_path).close()  # RefusedError if the job still runs
             raise RefusedError(
                 f"{self.path} holds a job that was killed: finish it with --resume, "
                 "or start over with --force."

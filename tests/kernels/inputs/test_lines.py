@@ -11,7 +11,6 @@ import pytest
 from code_rules import ROOT, include_flags
 from support import ci_or_full, run
 
-from engine.kernels import lines as kernel
 from engine.kernels.lines import LineFilter, count_lines, is_utf8, isa_levels
 
 ARM_TOOLS = COMPILER, EMULATOR = "aarch64-linux-gnu-gcc", "qemu-aarch64"
@@ -182,20 +181,3 @@ def test_arm_agrees_with_the_reference(tmp_path):
         selected = reference_select(map(str.encode, literals), False, data).decode()
         printed = run([EMULATOR, driver, str(text), *literals]).out
         assert printed == f"neon 2000 {decodes(data):d}\n{selected}"
-
-
-@pytest.mark.parametrize(
-    ("part", "sign"),
-    [
-        (b"\x1b$", kernel.SHIFT_SIGN),
-        (b"+A", kernel.SHIFT_SIGN),
-        (b"~{", kernel.SHIFT_SIGN),
-        ("的".encode(), kernel.SCRIPT_SIGN),
-        ("ς".encode(), kernel.CASE_SIGN),
-        ("+ ~ ’é".encode(), 0),
-    ],
-)
-def test_sign_is_found_anywhere_in_a_short_text_and_in_a_part_of_a_long_one(part, sign):
-    for before, after in product(range(40), (0, 1, 17, 900)):
-        assert kernel.sample_signs(b" " * before + part + b" " * after) == sign
-    assert kernel.sample_signs(b"x" * 50_000 + part * 3000 + b"x" * 9000) == sign

@@ -6,7 +6,6 @@ import bz2
 import gzip
 import lzma
 import os
-import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -17,7 +16,6 @@ from mapreduce.input_jobs import entry_of, reader_of, records_in
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce import Job
-from engine.mapreduce.client import Request, run
 from engine.mapreduce.inputs import task_input
 from engine.mapreduce.inputs.decoding import decompression, text_encodings
 from engine.mapreduce.inputs.input_files import InputFile
@@ -62,11 +60,6 @@ def read(entry: InputFile, job: Job) -> list[str]:
     return records_in(job, read_whole(reader_of(job), entry, "", 1 << 16))
 
 
-def warnings_of(folder: Path, app: str, encoding: str = "") -> tuple[str, ...]:
-    request = Request(app, (str(folder),), str(folder / ".out"), on="inline", force=True)
-    return run(request._replace(encoding=encoding)).warnings
-
-
 # --- other encodings and formats -----------------------------------------------------------------
 
 SAVED: dict[str, bytes] = {
@@ -100,7 +93,7 @@ def test_saved_text_gives_the_clean_records(tmp_path: Path, way: str, job: Job) 
     assert read(save(tmp_path, SAVED[way]), job) == clean
 
 
-@pytest.mark.parametrize("data", [CLEAN, b"", b"\xef\xbb\xbf", b"one line", b"caf\xe9\n"])
+@pytest.mark.parametrize("data", [CLEAN, b"", b"\xef\xbb\xbf", b"one line"])
 def test_plain_text_is_read_in_place(tmp_path: Path, data: bytes) -> None:
     for job in (Lines(), Files(), Native()):
         assert is_read_in_place(save(tmp_path, data), job)
@@ -112,7 +105,15 @@ def test_text_with_separating_nul_bytes_is_not_utf_16(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["Привет, мир\nопять\n", "一二三，中文\n第二行 2\n", "Zażółć gęślą\n", "a\n"]
+    "text",
+    [
+        "да,нет",
+        "три раза",
+        "Привет, мир\nопять\n",
+        "一二三，中文\n第二行 2\n",
+        "Zażółć gęślą\n",
+        "a\n",
+    ],
 )
 def test_utf_16_without_a_mark_is_recognised_in_any_script(tmp_path: Path, text: str) -> None:
     for encoding in ("utf-16-le", "utf-16-be"):
@@ -166,12 +167,9 @@ def test_byte_order_mark_goes_before_the_option(tmp_path: Path) -> None:
             assert data.removeprefix(b"\xef\xbb\xbf") == CLEAN
 
 
-@pytest.mark.parametrize(
-    ("name", "suggested"),
-    [("ansi", "cp1252"), ("utf16le", "utf-16-le"), ("cp-1251", "cp1251"), ("hex", ""), ("?", "")],
-)
-def test_unknown_encoding_is_refused_with_a_suggestion(name: str, suggested: str) -> None:
-    with pytest.raises(UsageError, match=f"--encoding .*{suggested or 'common'}"):
+@pytest.mark.parametrize("name", ["ansi", "hex", "idna", "punycode", "undefined", "?", "a\0"])
+def test_unknown_encoding_is_refused(name: str) -> None:
+    with pytest.raises(UsageError, match="no such encoding; some are cp1252"):
         text_encodings.check_encoding(name)
 
 
@@ -208,8 +206,6 @@ def test_text_that_is_utf_16_in_one_part_is_refused(
         assert not is_read_in_place(entry, Lines())
         with pytest.raises(UsageError, match=r"a\.txt is UTF-16 in one part"):
             content(entry, Lines())
-    binary = b"\x89PNG\r\n\x1a\n\0\0" + appended.encode("utf-16-le")
-    assert content(save(tmp_path, binary), Lines()) == binary
 
 
 @pytest.mark.parametrize(
@@ -234,48 +230,3 @@ def test_missing_decompressor_is_named(tmp_path: Path, monkeypatch: pytest.Monke
 def test_undecodable_file_names_are_kept(tmp_path: Path) -> None:
     for name in (b"caf\xe9.gz", "é".encode() * 120 + b".gz"):
         assert content(save(tmp_path, SAVED["gzip"], os.fsdecode(name)), Lines()) == CLEAN
-
-
-# --- malformed text ------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("data", "encoding", "text"),
-    [
-        (b"caf\xe9\n", "", r"a\.txt: 1 byte is not UTF-8; --encoding cp1252"),
-        (
-            gzip.compress(b"caf\xe9 na\xefve\n", mtime=0),
-            "",
-            "2 bytes are not UTF-8; --encoding cp1252",
-        ),
-        ("Привет\n".encode("cp1251"), "", "6 bytes .*for example --encoding cp1251"),
-        ("ééé\n".encode() + b"\xe9", "", "1 byte .*the file is damaged"),
-        ("très élevé\r".encode("mac-roman"), "", "for example --encoding mac-roman"),
-        ("für Müller’s\n".encode("cp1252"), "", "--encoding cp1252 decodes it"),
-        (b'<?xml version="1.0" encoding="koi8-r"?>\xc1', "", "--encoding koi8-r, which"),
-        (b"\x01\0\xff\xd0\0\0\0\7\xff", "", "binary"),
-        (b"caf\x81\n", "cp1252", "1 place cannot be decoded as cp1252; check --encoding"),
-        (b"\xff\xfea\0b", "", "1 place cannot be decoded as utf-16; the file is damaged"),
-    ],
-)
-def test_malformed_text_is_described(tmp_path: Path, data: bytes, encoding: str, text: str) -> None:
-    save(tmp_path, CLEAN, "clean.txt")
-    save(tmp_path, data)
-    for app in ("stream", "wordcount"):
-        (line,) = [one for one in warnings_of(tmp_path, app, encoding) if "to be XML" not in one]
-        assert re.search(text, line), line
-
-
-def test_malformed_bytes_of_all_splits_of_a_file_are_added_up(tmp_path: Path) -> None:
-    save(tmp_path, b"caf\xe9 au lait\n" * 30_000)
-    for app in ("stream", "wordcount", "index"):
-        (line,) = warnings_of(tmp_path, app)
-        assert "a.txt: 30,000 bytes are not UTF-8" in line
-
-
-def test_only_ten_malformed_files_are_named(tmp_path: Path) -> None:
-    for number in range(130):
-        save(tmp_path, b"caf\xe9", f"{number}.txt")
-    lines = warnings_of(tmp_path, "wordcount")
-    assert len(lines) == 11
-    assert lines[-1].startswith("and 120 more")

@@ -80,7 +80,7 @@ def test_file_that_is_damaged_after_its_beginning_is_named_as_partly_read():
     summary = run(request("in", records="lines", **SKIPPING))
     assert 0 < summary.bytes < len(text)
     assert summary.notes["documents"] == {"text": counts(1)}
-    assert summary.warnings[0].startswith("read only the beginning of 1 document")
+    assert summary.warnings[0].startswith("read only a part of 1 document")
 
 
 def test_file_without_permission_is_left_out():

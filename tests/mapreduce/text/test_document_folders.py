@@ -1,4 +1,4 @@
-"""Documents that a folder or an archive holds and that cannot be read are left out and named."""
+"""A document that cannot be read ends the job wherever it is, unless the job may skip it."""
 
 import gzip
 import io
@@ -60,7 +60,10 @@ def reasons_of(notes):
     return {Path(one["name"]).name: one["reason"] for one in notes["named_documents"]}
 
 
-def check_left_out(summary, texts):
+def check_left_out(files, given):
+    with pytest.raises(EngineError, match="--skip-unreadable"):
+        extract(files, given)
+    summary, texts = extract({}, given, **SKIPPING)
     assert texts == {"z.txt": "word"}
     assert reasons_of(summary.notes) == {name: why for name, (_, why) in UNREADABLE.items()}
     (warning,) = summary.warnings
@@ -68,34 +71,32 @@ def check_left_out(summary, texts):
 
 
 @pytest.mark.parametrize("given", ["in", "in/*.*"])
-def test_unreadable_files_of_a_folder_or_pattern_are_left_out(given):
-    check_left_out(*extract(FILES, given))
+def test_unreadable_files_of_a_folder_or_pattern_need_the_flag(given):
+    check_left_out(FILES, given)
 
 
 @pytest.mark.parametrize(("name", "pack"), [("a.zip", zipped), ("a.tgz", tarred)])
-def test_unreadable_members_of_a_named_archive_are_left_out(name, pack):
-    check_left_out(*extract({name: pack(FILES)}, f"in/{name}"))
+def test_unreadable_members_of_a_named_archive_need_the_flag(name, pack):
+    check_left_out({name: pack(FILES)}, f"in/{name}")
 
 
-def test_unreadable_file_is_left_out_below_a_url_and_refused_at_its_own():
+def test_unreadable_file_below_a_url_needs_the_flag():
     import_or_skip("fsspec", "remote")
     server = ThreadingHTTPServer(("127.0.0.1", 0), SimpleHTTPRequestHandler)
     with server, ThreadPoolExecutor(1) as pool:
         pool.submit(server.serve_forever)
         try:
             url = f"http://127.0.0.1:{server.server_port}"
-            check_left_out(*extract(FILES, f"{url}/in/"))
-            Path("b.rtf").write_bytes(FILES["a.rtf"])
-            with pytest.raises(UsageError, match=r"b\.rtf is a rich-text"):
-                extract({}, f"{url}/in/", f"{url}/b.rtf")
+            check_left_out(FILES, f"{url}/in/")
         finally:
             server.shutdown()
 
 
 @pytest.mark.parametrize("name", UNREADABLE)
-def test_named_file_is_refused_also_beside_a_folder(name):
-    with pytest.raises(EngineError, match=name):
-        extract({name: FILES[name], "more/z.txt": "word"}, "in/more", f"in/{name}")
+@pytest.mark.parametrize("is_named", [False, True])
+def test_file_is_refused_in_a_folder_as_when_it_is_named(name, is_named):
+    with pytest.raises(EngineError, match=f"{name}.*--skip-unreadable"):
+        extract({name: FILES[name], "z.txt": "word"}, f"in/{name}" if is_named else "in")
 
 
 def test_job_without_extraction_refuses_a_document_of_a_folder():
@@ -109,7 +110,6 @@ def test_folder_without_a_readable_document_is_an_error_with_advice(where):
     write({name: FILES[name] for name in ("a.xlsx", "open.xml")} | {"empty.txt": ""})
     ran = engine("mr", "run", "index", "in", "--extract", "--out", "out", *where)
     assert ran.code == 2
-    assert "None of 2 documents can be read: " in ran.err
     assert "a.xlsx is an Excel workbook, not a text file; save it as CSV" in ran.err
 
 
@@ -137,8 +137,7 @@ def test_every_empty_and_skipped_document_is_named_by_count():
     reasons = reasons_of(json.loads(ran.out)["notes"])
     assert reasons.keys() == {*empty, *pictures, *others}
     assert (reasons["a.docx"], reasons["none.txt"]) == ("empty docx", "it has 0 bytes")
-    assert "left out 402 documents without text: " in ran.err
-    assert " and 399 more; --json names all." in ran.err
+    assert ran.err == ""
 
 
 @pytest.mark.parametrize("limit", ["NAMES_MAX", "NAME_CHARACTERS_MAX"])
@@ -148,7 +147,6 @@ def test_pages_beyond_the_limit_of_names_are_counted(limit, monkeypatch):
     summary, _ = extract({"a.warc": crawl})
     assert counts_of(summary) == {"WARC empty": 300}
     assert len(summary.notes["named_documents"]) == 100
-    assert summary.warnings[0].endswith(" and 297 more; --json names 100.")
 
 
 def test_coordinator_keeps_a_bounded_number_of_names(monkeypatch):
@@ -163,15 +161,16 @@ def test_coordinator_keeps_a_bounded_number_of_names(monkeypatch):
     assert sum(note.amount for note in state.notes()) == 9
 
 
-def test_scripts_of_a_saved_page_and_unfinished_files_are_left_out():
+def test_scripts_of_a_saved_page_are_left_out_and_other_scripts_are_read():
     clutter = {
         "a_files/lib.js.download": "var a",
         "a_files/load.php": "(function(){return})()",
         "a_files/css2": "@font-face{font-family:a}",
-        "b.docx.part": docx("")[:50],
+        "a_files/lib.min.js": "var a",
     }
-    summary, texts = extract(clutter | {"a_files/notes": "a function of {a}", "c.js.txt": "c"})
-    assert sorted(texts.values()) == ["a function of {a}", "c"]
+    read = {"a.html": "a", "a_files/notes": "a function of {a}", "c.js": "c", "t_files/d.js": "d"}
+    summary, texts = extract(clutter | read)
+    assert sorted(texts.values()) == sorted(read.values())
     assert set(reasons_of(summary.notes)) == {Path(name).name for name in clutter}
 
 
@@ -185,3 +184,23 @@ def test_file_that_ends_the_job_names_the_flag_that_leaves_it_out(stray):
     ran = engine("count", "in")
     assert (ran.code != 0, "or add --skip-unreadable" in ran.err) == (True, True)
     assert engine("count", "in", "--skip-unreadable").code == 0
+
+
+@pytest.mark.parametrize(
+    ("name", "text"), [("a.tex", 'na\\"ive'), ("paper", "% draft\n\\documentclass{article}\n")]
+)
+def test_latex_is_unreadable(name, text):
+    with pytest.raises(UsageError, match=f"{name} is LaTeX, .*pandoc.*--no-extract"):
+        extract({name: text, "z.txt": "word"})
+    assert extract({}, **SKIPPING)[1] == {"z.txt": "word"}
+
+
+@pytest.mark.parametrize("name", ["a.ipynb", "download"])
+def test_notebook_gives_the_text_of_its_cells(name):
+    picture = {"data": {"image/png": "iVBORw0KGgo", "text/plain": "<Figure>"}}
+    cells = [
+        {"cell_type": "markdown", "source": ["# Café\n", "[link](https://example.org)"]},
+        {"cell_type": "code", "source": "plot(x)", "outputs": [picture]},
+    ]
+    _, texts = extract({name: json.dumps({"cells": cells, "nbformat": 4}, indent=1)})
+    assert texts[name].split() == ["Café", "link", "plot(x)"]

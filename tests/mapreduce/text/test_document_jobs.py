@@ -3,6 +3,7 @@
 import gzip
 import json
 import os
+import re
 import signal
 import subprocess
 from collections import Counter
@@ -32,7 +33,7 @@ from engine.mapreduce.inputs.task_input import read_whole
 pytestmark = pytest.mark.processes
 WITHOUT_PACKAGES = """
 import sys
-sys.modules.update(dict.fromkeys(["resiliparse", "fastwarc", "pypdfium2", "mwparserfromhell"]))
+sys.modules.update(dict.fromkeys(["resiliparse", "fastwarc", "pypdfium2", "icu4py"]))
 from engine_cmd.main import main
 sys.exit(main(sys.argv[1:]))
 """
@@ -117,20 +118,24 @@ def test_plain_text_is_still_cut_into_ranges():
     assert documents.cut(entry_of("in/b.txt"), 3000) is None
 
 
-@pytest.mark.parametrize("name", ["z.pdf", "z.zip"])
-def test_missing_package_is_one_sentence_even_if_files_are_skipped(name):
-    data = one_of_each()["a.pdf"]
-    write({"a.txt": "word", name: data if name == "z.pdf" else zipped({"a": "", "b": data})})
-    ran = run_job("wordcount", "in", "--skip-unreadable", "--on", "inline", code=WITHOUT_PACKAGES)
-    assert (ran.code, ran.err.count("\n")) == (2, 1)
-    assert "cannot be read as PDF without pypdfium2; install it with: " in ran.err
-    assert not list(Path().glob("out/mr-out-*"))
+@pytest.mark.parametrize("name", ["z.pdf", "z.zip", "z.md"])
+def test_missing_package_ends_the_count_unless_files_are_skipped(name):
+    pdf = one_of_each()["a.pdf"]
+    files = {"z.pdf": pdf, "z.zip": zipped({"a": "", "b": pdf}), "z.md": "# A", "z.txt": "a 朋友"}
+    write({"a.txt": "word", name: files[name]})
+    command = ("count", "in", "--out", "-", "--on", "inline")
+    ran = engine(*command, code=WITHOUT_PACKAGES)
+    assert (ran.code, ran.out, ran.err.count("\n")) == (2, "", 1)
+    assert re.search(f"{name}.* --skip-unreadable.* install it with: ", ran.err)
+    ran = engine(*command, "--skip-unreadable", code=WITHOUT_PACKAGES)
+    assert ran.out.splitlines()[1:] == ["word,1,1,1000000.0"]
+    assert "left out 1 document that cannot be read" in ran.err
 
 
 def test_missing_package_is_noticed_before_any_file_is_read():
     write({"a.gz": gzip.compress(b"damaged")[:-3], "z.html": "<p>a"})
     ran = run_job("wordcount", "in", "--on", "inline", code=WITHOUT_PACKAGES)
-    assert "z.html cannot be read as HTML without resiliparse" in ran.err
+    assert "z.html is HTML, which needs the package resiliparse" in ran.err
 
 
 def test_plain_text_word_documents_and_dumps_need_no_package():
