@@ -9,7 +9,7 @@ Most functions return a *field text*, the tuple `(text, ends, missing, empty)`:
   takes no bytes.
 * `missing` is the number of records without the field, and `empty` that of empty values.
 
-With `as_label`, numbers and booleans count as values too, and ", " joins several values.
+With `as_label`, ", " joins several values.
 
 For JSON and CSV, the values equal those that Python's `json` or `csv` module finds after decoding
 with `errors="replace"`. A result of None means that a record is malformed or unusual, so that the
@@ -23,9 +23,14 @@ from _typeshed import ReadableBuffer
 type _FieldText = tuple[bytes, Sequence[int], int, int]
 
 def json_field(
-    data: ReadableBuffer, path: tuple[str, ...], separator: bytes, as_label: bool = False
+    data: ReadableBuffer,
+    path: tuple[str, ...],
+    separator: bytes,
+    as_label: bool = False,
+    refuses_objects: bool = False,
 ) -> _FieldText | None:
-    """Extract the strings at the nested keys `path` from each of some complete JSON lines.
+    """Extract the strings, numbers and booleans at the nested keys `path` from each of some
+    complete JSON lines. Numbers stay as they are written; null and NaN are no values.
 
     In an array, a key of digits selects one item. Any other key, and the end of the path, apply to
     each item. Byte-order marks at the beginning of a line are ignored, and a line of only spaces,
@@ -33,8 +38,9 @@ def json_field(
     becomes U+FFFD.
 
     Returns None if `json.loads` would refuse a line, or a line has more than 200 levels of nesting
-    or an integer of more than 640 digits. It also returns None if a key in `path` has U+FFFD, a
-    surrogate or more than 18 digits.
+    or an integer of more than 640 digits, or a lone surrogate from U+DC80 to U+DCFF. It also
+    returns None if a key in `path` has U+FFFD, a surrogate or more than 18 digits, and with
+    `refuses_objects` if `path` ends at an object that is not empty.
     """
 
 def json_lines(data: ReadableBuffer, in_array: bool, is_last: bool) -> tuple[bytes, int, bool]:

@@ -46,13 +46,13 @@ cdef extern from "json_documents.h" nogil:
     ctypedef struct json_path:
         const json_key *keys
         size_t size
-        bint as_label
+        bint as_label, refuses_objects
     ctypedef struct json_nesting:
         size_t depth
         const uint8_t *last_comma
         const uint8_t **opener
         const uint8_t **member
-    size_t json_field_capacity(size_t size, bint as_label)
+    size_t json_field_capacity(size_t size)
     field_status c_json_field "json_field"(
         const uint8_t *data, size_t size, json_path path, field_text *field)
     size_t json_lines_capacity(size_t size)
@@ -234,11 +234,12 @@ cdef bint _has_replacement(bytes name) except -1:
     return "\ufffd" in name.decode("utf-8", "replace")
 
 
-def json_field(data, tuple path not None, separator, bint as_label=False):
-    """Extract the strings at `path` from JSON lines, as a field result. Returns None if the caller
+def json_field(data, tuple path not None, separator, bint as_label=False,
+               bint refuses_objects=False):
+    """Extract the values at `path` from JSON lines, as a field result. Returns None if the caller
     must parse the block with Python's `json` instead."""
     cdef _Input block = _Input(data)
-    cdef _Output output = _Output(json_field_capacity(block.size, as_label), separator)
+    cdef _Output output = _Output(json_field_capacity(block.size), separator)
     cdef list names = [name.encode("utf-8", "surrogatepass") for name in path]
     cdef size_t depth = len(names), i
     cdef json_path steps
@@ -253,6 +254,7 @@ def json_field(data, tuple path not None, separator, bint as_label=False):
         keys[i].bytes, keys[i].size = <const uint8_t *>PyBytes_AS_STRING(names[i]), len(names[i])
         keys[i].index = int(names[i]) if names[i].isdigit() else JSON_NONE
     steps.keys, steps.size, steps.as_label = keys, depth, as_label
+    steps.refuses_objects = refuses_objects
     with nogil:
         status = c_json_field(block.at, block.size, steps, &output.field)
     free(keys)

@@ -21,14 +21,13 @@ typedef struct {
 typedef struct {
     const json_key *keys;
     size_t size;
-    int as_label; /* numbers and booleans count as text */
+    int as_label;        /* commas join several values */
+    int refuses_objects; /* at the end of the path, unless they are empty */
 } json_path;
 
 /* Return the size of the output buffer for `size` bytes of input. Two bytes follow each value. The
- * quotes of a string make up for them, but a number, which `as_label` accepts, has none. */
-static inline size_t json_field_capacity(size_t size, int as_label) {
-    return as_label ? 2 * size + 2 : size;
-}
+ * quotes of a string make up for them, but a number has none. */
+static inline size_t json_field_capacity(size_t size) { return 2 * size + 2; }
 
 /* Return the byte at `at`, or a newline at the end of the block. */
 static inline uint8_t json_peek(const uint8_t *at, const uint8_t *end) {
@@ -69,7 +68,8 @@ static inline int json_is_unicode_escape(const uint8_t *at, const uint8_t *end) 
     return end - at >= 6 && !memcmp(at, "\\u", 2);
 }
 
-/* Decode one \uXXXX, or two that are a surrogate pair. */
+/* Decode one \uXXXX, or two that are a surrogate pair. Refuses the lone surrogates that Python
+ * writes for bytes which it could not decode. */
 static inline const uint8_t *json_unicode_escape(const uint8_t *at, const uint8_t *end,
                                                  uint8_t **output) {
     uint8_t *out = *output;
@@ -83,7 +83,7 @@ static inline const uint8_t *json_unicode_escape(const uint8_t *at, const uint8_
     } else {
         uint8_t lead = 0xE0;
         if (rarely(code >= 0xD800)) {
-            if (code > 0xFFFF) return NULL;
+            if (code > 0xFFFF || (code >= 0xDC80 && code <= 0xDCFF)) return NULL;
             uint32_t low = code < 0xDC00 && json_is_unicode_escape(at, end) ? json_hex(at + 2) : 0;
             if (low >= 0xDC00 && low < 0xE000) {
                 code = 0x10000 + ((code & 0x3FF) << 10 | (low & 0x3FF));
@@ -232,12 +232,14 @@ static inline const uint8_t *json_record(const uint8_t *at, const uint8_t *end, 
             *++open = (json_container){first == '{' ? '}' : ']', step, 0, out};
             at = json_skip_spaces(at + 1, end);
             opened = json_peek(at, end) != open->closer;
+            if (rarely(step == path.size) && first == '{' && opened && path.refuses_objects)
+                return NULL;
         } else {
             const uint8_t *begin = at;
             if (!(at = json_scalar(at, end))) return NULL;
-            if (rarely(path.as_label) && step == path.size && first != 'n') {
+            if (rarely(step == path.size) && (first | 0x20) != 'n') { /* neither null nor NaN */
                 memcpy(out, begin, size = (size_t)(at - begin));
-                memcpy(out + size, field_joiner(1), 2);
+                memcpy(out + size, field_joiner(path.as_label), 2);
                 out += size + 2;
             }
         }

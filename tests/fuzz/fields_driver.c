@@ -50,8 +50,8 @@ static field_status run_json(field_text *field) {
         path[i].index = is_index ? (size_t)(path[i].bytes[0] - '0') : JSON_NONE;
     }
     int as_label = (int)read_number();
-    field->text = allocate(json_field_capacity(size, as_label));
-    return json_field(data, size, (json_path){path, path_size, as_label}, field);
+    field->text = allocate(json_field_capacity(size));
+    return json_field(data, size, (json_path){path, path_size, as_label, 0}, field);
 }
 
 /* The bytes consumed and `in_array` are written in place of `missing` and `empty`. */

@@ -31,31 +31,35 @@ _FRAGMENTS = (
 
 def json_reference(data, path, as_label=False):
     values = []
-    hooks = dict.fromkeys(("parse_int", "parse_float", "parse_constant"), str) if as_label else {}
+    hooks = {"parse_int": str, "parse_float": str}
+    hooks["parse_constant"] = lambda name: None if name == "NaN" else name
     for line in data.split(b"\n"):
         text = line.decode("utf-8", "replace").lstrip("\ufeff")
         if text.strip(" \t\r"):
             try:
-                texts = list(texts_at(json.loads(text, **hooks), path, as_label))
+                texts = list(texts_at(json.loads(text, **hooks), path))
             except ValueError:
+                return None
+            strings = map(json.loads, re.findall(r'"(?:[^"\\]|\\.)*+"', text))
+            if any(re.search("[\udc80-\udcff]", string) for string in strings):
                 return None
             value = (", " if as_label else "\n\n").join(texts)
             values.append(re.sub("[\ud800-\udfff]", "\ufffd", value) if texts else None)
     return values
 
 
-def texts_at(value, path, as_label=False):
+def texts_at(value, path):
     if isinstance(value, list) and path and path[0].isdigit():
-        yield from texts_at(dict(enumerate(value)).get(int(path[0])), path[1:], as_label)
+        yield from texts_at(dict(enumerate(value)).get(int(path[0])), path[1:])
     elif isinstance(value, list):
         for item in value:
-            yield from texts_at(item, path, as_label)
+            yield from texts_at(item, path)
     elif path:
         if isinstance(value, dict):
-            yield from texts_at(value.get(path[0]), path[1:], as_label)
+            yield from texts_at(value.get(path[0]), path[1:])
     elif isinstance(value, str):
         yield value
-    elif as_label and isinstance(value, bool):
+    elif isinstance(value, bool):
         yield json.dumps(value)
 
 

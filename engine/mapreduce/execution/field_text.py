@@ -5,31 +5,25 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Sequence
-from functools import partial
 from itertools import compress, pairwise
 from operator import ne
 from typing import cast
 
+from engine.errors import JobFailed
 from engine.kernels.fields import field_strings
 from engine.mapreduce.execution.input_report import InputReport
 from engine.mapreduce.inputs.blocks import Block, OnUnreadable, RecordReader
 from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.document_counts import (
-    DOCUMENTS,
     EMPTY,
     READ,
     SKIPPED,
     STRIPPED,
     count_note,
+    unreadable_notes,
 )
-from engine.mapreduce.inputs.input_warnings import (
-    FIELD_ABSENT,
-    FIELD_FOUND,
-    GROUP_FOUND,
-    GROUP_LIST,
-    NO_FIELD,
-    NO_GROUP,
-)
+from engine.mapreduce.inputs.file_types import FLAGS_THAT_LEAVE_OUT, UnreadableFile
+from engine.mapreduce.inputs.input_warnings import FIELD_ABSENT, FIELD_FOUND, GROUP_FOUND
 from engine.mapreduce.inputs.records.field_reader import (
     BLANK_LINE,
     Extracted,
@@ -38,9 +32,11 @@ from engine.mapreduce.inputs.records.field_reader import (
     join_columns,
     pack,
 )
+from engine.mapreduce.inputs.records.json_documents import record_of_part
 from engine.mapreduce.inputs.records.record_formats import FORMATS
 from engine.mapreduce.job import Job
 from engine.mapreduce.messages import InputNote
+from engine.terminal import quote
 
 MISSING_COUNTER = "records without the field"
 
@@ -85,28 +81,44 @@ def field_documents(
     Raises AttemptFailed for an unreadable record that cannot be skipped.
     """
     text, ends, missing, _ = _extract_readable(job, reader, block, report, BLANK_LINE)
-    has_text = list(map(ne, ends, [0, *ends])) if missing else None
-    if has_text:
-        ends = memoryview(array("Q", compress(ends, has_text)))
-    if not (name := reader.reading.group_field):
+    indexes: Sequence[int] = range(len(ends))
+    if missing:
+        indexes = list(compress(indexes, map(ne, ends, [0, *ends])))
+        ends = memoryview(array("Q", map(ends.__getitem__, indexes)))
+    if not reader.reading.group_field:
         return text, ends, None
-    if not ends:
-        return text, ends, []
-    read = partial(cast(FieldReader, reader).read_fields, block, [name], BLANK_LINE, _ignore)
-    (column,) = read(True)
-    # The values of a list are joined by commas in a label, but not in a text.
-    commas = 0 if report.has_note(GROUP_LIST) else column[0].count(b", ")
-    if commas and commas != read(False)[0][0].count(b", "):
-        report.note(InputNote(GROUP_LIST, block.document.path, 1))
+    return text, ends, _groups(cast(FieldReader, reader), block, report, indexes) if ends else []
+
+
+def _groups(
+    reader: FieldReader, block: Block, report: InputReport, indexes: Sequence[int]
+) -> list[str]:
+    """Return the value of the field of `--by` in the records at `indexes`, with "" where it is
+    missing. Raises JobFailed if a record has no single value."""
+    name, reasons = reader.reading.group_field, dict[int, str]()
+    (column,) = reader.read_fields(block, [name], BLANK_LINE, reasons.__setitem__, True)
     values = field_strings(column, BLANK_LINE)
-    values = list(compress(values, has_text)) if has_text else values
+    # The values of a list are joined by commas in a label, but not in a text.
+    if b", " in column[0] and not name.endswith("[]"):
+        (plain,) = reader.read_fields(block, [name], BLANK_LINE, _ignore)
+        if plain[0] != column[0]:
+            differing = map(ne, values, field_strings(plain, BLANK_LINE))
+            reasons |= dict.fromkeys(
+                compress(range(len(values)), differing),
+                "it has several values; choose one by its index in the list, as in tags.0, or "
+                f"let them name the group together with `--by {quote(name + '[]')}`",
+            )
+    if reasons and (bad := reasons.keys() & indexes):
+        place = report.describe_fields(block, min(bad), [name])[0]
+        raise JobFailed(
+            f"--by {name} cannot group the record at {place} of {block.document.path}: "
+            f"{reasons[min(bad)]}."
+        )
+    if len(indexes) < len(values):
+        values = [values[index] for index in indexes]
     lacking = values.count(None) if column[2] else 0
-    first = has_text.index(True) if has_text else 0
-    _note_found(report, GROUP_FOUND, name, len(values) - lacking, block, first)
-    if lacking:
-        report.note(InputNote(NO_GROUP, block.document.path, lacking, name))
-        values = [value or "" for value in values]
-    return text, ends, cast(list[str], values)
+    _note_found(report, GROUP_FOUND, name, len(values) - lacking, block, indexes[0])
+    return [value or "" for value in values] if lacking else cast(list[str], values)
 
 
 def _extract_readable(
@@ -115,43 +127,66 @@ def _extract_readable(
     extracted, unreadable = _extract(job, reader, block, report, separator)
     for index, (record, reason) in unreadable.items():
         report.unreadable(block, index, record, reason)
-    report.check_field(block, extracted[0])
     return extracted
 
 
 def _extract(
     job: Job, reader: RecordReader, block: Block, report: InputReport, separator: bytes
 ) -> tuple[Extracted, dict[int, tuple[str, str]]]:
-    """Extract `--field` from all records of a block, and add notes about missing fields to
-    `report`.
+    """Extract `--field` from all records of a block, and count them in `report`.
 
     Returns the texts, and a dict with (raw record, reason) by the index of each record that cannot
     be parsed.
     """
-    names = field_names(reader.reading.field)
+    reading, document = reader.reading, block.document
+    if not FORMATS[document.format].has_fields:
+        _refuse_plain_text(reader, block, report)
+        return pack((), separator), {}
+    names, fields = field_names(reading.field), cast(FieldReader, reader)
     reasons: dict[int, str] = {}
-    if FORMATS[block.document.format].has_fields:
-        fields = cast(FieldReader, reader)
-        kind = fields.record_kind
-        columns = fields.read_fields(block, names, separator, reasons.__setitem__)
-    else:
-        nothing = pack([None] * len(reader.records(block, _ignore)), separator)
-        kind, columns = "line", [nothing] * len(names)
+    columns = fields.read_fields(block, names, separator, reasons.__setitem__)
     _, ends, missing, empty = extracted = join_columns(columns, separator)
-    if len(ends) > len(reasons):
+    report.check_field(block, extracted[0])
+    # A single field may rightly have no values, such as "error" in the log of a good day. That is
+    # no mistake if a schema has the field, or the user has asked to go on.
+    is_confirmed = document.format == "parquet" or reading.selection.skips_unreadable
+    if len(ends) > len(reasons) and (len(names) > 1 or not is_confirmed):
         first = next(index for index in range(len(ends)) if index not in reasons)
         for name, column in zip(names, columns, strict=True):
             _note_found(report, FIELD_FOUND, name, len(ends) - column[2], block, first)
-    if missing > len(reasons):
+    outcomes = {READ: len(ends) - missing - empty, SKIPPED: missing, EMPTY: empty}
+    if (start := record_of_part(block)) is not None:
+        if reasons:
+            raise JobFailed(
+                f"{document.path}: the record at byte {start} cannot be read, and is too large to "
+                f"be skipped: {reasons[0]}."
+            )
+        outcomes = {READ: int(block.offset == start)}
+    elif missing > len(reasons):
         job.increment(MISSING_COUNTER, missing - len(reasons))
-        _note_missing(reader, block, report, ends, missing - len(reasons), reasons)
-    for outcome, count in ((READ, len(ends) - missing - empty), (SKIPPED, missing), (EMPTY, empty)):
+    for outcome, count in outcomes.items():
         if count:
-            report.note(count_note(kind, outcome, count))
-    if reader.reading.strip_gutenberg:
-        extracted = _strip(extracted, separator, kind, block.document.path, report)
-    records = reader.records(block, _ignore) if reasons else []
+            report.note(count_note(fields.record_kind, outcome, count))
+    if reading.strip_gutenberg:
+        extracted = _strip(extracted, separator, fields.record_kind, report)
+    if not reasons:
+        return extracted, {}
+    records = reader.records(block, _ignore)
     return extracted, {index: (records[index], reason) for index, reason in reasons.items()}
+
+
+def _refuse_plain_text(reader: RecordReader, block: Block, report: InputReport) -> None:
+    """Raise UnreadableFile for a block of a document that has no fields. With `--skip-unreadable`,
+    add to `report` that the document is left out instead."""
+    path = block.document.path
+    if not reader.reading.selection.skips_unreadable:
+        raise UnreadableFile(
+            f"{path} has no fields for --field, since it is not JSON, CSV or Parquet; if it is "
+            f"CSV, let its name end in .csv, or else leave it out with {FLAGS_THAT_LEAVE_OUT}."
+        )
+    if not block.offset:
+        for note in unreadable_notes(path, "no fields"):
+            report.note(note)
 
 
 def _note_found(
@@ -163,45 +198,24 @@ def _note_found(
     message in case no record of the job has the field.
     """
     report.note(InputNote(kind, name, count))
-    key = f"{block.document.format} {kind} {name}"
+    key = f"{kind} {name}"
     if not count and not report.has_note(FIELD_ABSENT, key):
         detail = report.describe_fields(block, first, [name])
         report.note(InputNote(FIELD_ABSENT, key, 0, block.document.path, *detail))
 
 
-def _note_missing(
-    reader: RecordReader,
-    block: Block,
-    report: InputReport,
-    ends: Sequence[int],
-    count: int,
-    unreadable: dict[int, str],
-) -> None:
-    note = InputNote(NO_FIELD, block.document.path, count, reader.reading.field)
-    if not report.has_note(NO_FIELD):  # the warning describes only the first
-        spans = enumerate(pairwise([0, *ends]))
-        first = next(n for n, (start, end) in spans if start == end and n not in unreadable)
-        place, found = report.describe_fields(block, first, field_names(reader.reading.field))
-        has_fields = FORMATS[block.document.format].has_fields
-        note = note._replace(detail=place, names=found if has_fields else "")
-    report.note(note)
-
-
-def _strip(
-    extracted: Extracted, separator: bytes, kind: str, path: str, report: InputReport
-) -> Extracted:
+def _strip(extracted: Extracted, separator: bytes, kind: str, report: InputReport) -> Extracted:
     """Return the texts without Project Gutenberg's licence."""
-    from engine.mapreduce.inputs.gutenberg import may_have_marker, strip_licence, unmarked_note
+    from engine.mapreduce.inputs.gutenberg import may_have_marker, strip_licence
 
-    def note(note: InputNote) -> None:
-        report.note(count_note(kind, STRIPPED) if note.kind == DOCUMENTS else note)
+    def note(_: InputNote) -> None:
+        report.note(count_note(kind, STRIPPED))
 
     text, ends, missing, empty = extracted
     if not may_have_marker(text):
-        report.note(unmarked_note(path))
         return extracted
     values = (
-        b"".join(strip_licence(Source(text[start : end - len(separator)]), path, note))
+        b"".join(strip_licence(Source(text[start : end - len(separator)]), note=note))
         if start < end
         else None
         for start, end in pairwise([0, *ends])

@@ -16,7 +16,6 @@ from collections.abc import Callable, Generator, Iterator
 
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.document_counts import DOCUMENTS, STRIPPED
-from engine.mapreduce.inputs.input_warnings import MARKER_DISTRUSTED, UNMARKED
 from engine.mapreduce.messages import InputNote
 
 HEADER_BYTES = 64 << 10
@@ -82,15 +81,13 @@ def strip_licence(
     """Yield the text of a document without Project Gutenberg's headers, footers and credits. The
     document may hold several books.
 
-    `note` receives `InputNote`s that say whether markers were found, and whether text outside them
-    had to be kept.
+    `note` receives an `InputNote` if the document has a marker.
     """
     data, marker = _look_ahead(source)
-    is_marked = is_distrusted = False
+    is_marked = False
     if marker and marker["start"]:
         has_book = data[marker.end() : marker.end() + _MARKER_BYTES].strip()
         kept = _without_licence(data[: marker.start()], _TITLE_BYTES if has_book else _REMARK_BYTES)
-        is_distrusted = bool(kept)
         source.read(marker.start())
         yield kept
     while marker := (yield from _until_marker(source, is_marked)):
@@ -100,26 +97,18 @@ def strip_licence(
         elif _remove_footer(source, marker):
             yield _without_last_credit(before)
         else:
-            is_distrusted = True
             stands_for_start = marker["end"] and not is_marked and _is_header(before)
             yield b"" if stands_for_start else before
         is_marked = True
         source.unread(_without_credits(source.read(2 * _CREDITS_BYTES)))
-    note(InputNote(DOCUMENTS, STRIPPED, 1) if is_marked else unmarked_note(path))
-    if is_distrusted:
-        note(InputNote(MARKER_DISTRUSTED, path, 1))
+    if is_marked:
+        note(InputNote(DOCUMENTS, STRIPPED, 1))
 
 
 def may_have_marker(text: bytes) -> bool:
     """Return whether a text may contain a start or end marker of Project Gutenberg. This quick test
     misses no marker, but may return True for a text without one."""
     return any(hint in text for hint in (*_HINTS, _SMALL_PRINT))
-
-
-def unmarked_note(path: str) -> InputNote:
-    """Return the `InputNote` which reports that a document has no start or end marker of Project
-    Gutenberg."""
-    return InputNote(UNMARKED, path, 1)
 
 
 # --- markers -------------------------------------------------------------------------------------

@@ -6,29 +6,15 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from engine.errors import JobFailed
-from engine.mapreduce.inputs.document_counts import DOCUMENTS, STRIPPED
 from engine.mapreduce.inputs.input_files import AFTER_END, EDITIONS, NO_BYTES, NOT_SELECTED
 from engine.mapreduce.messages import InputNote
 
-MALFORMED, NO_FIELD, NO_GROUP, JSON_PARTS = "malformed", "field", "group", "json parts"
-UNMARKED, MARKER_DISTRUSTED, GROUP_LIST = "gutenberg unmarked", "gutenberg kept", "group list"
-"""Kinds of `InputNote`: a book has no marker of Project Gutenberg, text outside a marker was kept,
-or the field of `--by` has several values."""
+MALFORMED = "malformed"
 MEANINGLESS = "seems"
 """Prefix of the kinds of `InputNote` for a text whose word counts probably mean little, such as raw
 HTML. The warning reads "FILE seems to be `subject`, `detail`"."""
-CSV_HEADER, CSV_COMMENT, CSV_MERGED = "csv header", "csv comment", "csv merged"
-_DETAILED = (CSV_HEADER, CSV_COMMENT, CSV_MERGED, EDITIONS, AFTER_END, NO_BYTES)
+_DETAILED = (EDITIONS, AFTER_END, NO_BYTES)
 """The kinds of `InputNote` that carry the text of their warning in `detail`."""
-_FIXED = {
-    GROUP_LIST: "a record has several values in the field of --by, which together name its group; "
-    "to count the items of a list apart, write each as a record",
-    JSON_PARTS: "a JSON value of more than 16 MiB was read in parts, each of which counts as a "
-    "document; to count its items, write them as an array, or one in each line",
-    MARKER_DISTRUSTED: "a marker of Project Gutenberg would have removed more than a licence, so "
-    "that text was kept; check the beginning and the end of the book",
-}
-"""The texts of the warnings for those kinds of `InputNote` whose warning is always the same."""
 FIELD_FOUND, GROUP_FOUND = "field found", "group found"
 """Kinds of `InputNote` that count the records which have a field of `--field` or of `--by`. Their
 `path` is the field's name."""
@@ -36,18 +22,10 @@ FIELD_ABSENT = "field absent"
 """Kind of the `InputNote` which says that no record of a block has a field of `--field` or `--by`,
 and describes one of these records.
 
-Its `path` holds three things, separated by spaces: the record format, `FIELD_FOUND` or
-`GROUP_FOUND`, and the field's name. Its `subject` is the document.
+Its `path` is `FIELD_FOUND` or `GROUP_FOUND`, a space, and the field's name. Its `subject` is the
+document.
 """
-PLAIN_TEXT = "plain text"
-"""What a message calls an input that has no fields and is no known kind of document. It is stored
-in `names` of a `FIELD_ABSENT` note."""
 CSV_FLAGS = "csv flags"
-"""Kind of the `InputNote` that counts the blocks that were read with `--csv-…` flags. A total of 0
-causes a warning."""
-LEMMA_FOUND = "lemma found"
-"""Kind of the `InputNote` that tracks whether any word was found in the list of `--lemmas`. A total
-amount of 0 causes a warning."""
 BATCH_FIELD = "batch field"
 """Kind of the `InputNote` that counts the non-null values of one column of `batch_columns` in JSON
 input. Its `path` is the column's name."""
@@ -58,43 +36,9 @@ def input_warnings(notes: Iterable[InputNote]) -> list[str]:
     the order of the input."""
     by_kind = _by_kind(notes)
     warnings = []
-    if absent := _absent_field(by_kind, FIELD_FOUND):
-        warnings.append(f"no record has {absent}.")
-    elif by_kind[NO_FIELD]:
-        (note,), others = _documents(by_kind[NO_FIELD], 1)
-        names = " or ".join(map(repr, dict.fromkeys(note.subject.split("\n"))))
-        fields = f" (that record has {note.names})" if note.names else ""
-        warnings.append(
-            f"records without text in the field {names} were left out, first at {note.detail} "
-            f"of {note.path}{_more_files(others, ' and in {}')}; if that is unintended, check "
-            f"--field{fields}."
-        )
-    if by_kind[NO_GROUP]:
-        (note,), others = _documents(by_kind[NO_GROUP], 1)
-        warnings.append(
-            f"records of {note.path}{_more_files(others, ' and of {}')} have no value in the field "
-            f"{note.subject!r}, and are in the group with an empty name."
-        )
-    for kind in filter(by_kind.get, (*_DETAILED, *_FIXED)):
+    for kind in filter(by_kind.get, _DETAILED):
         (note,), others = _documents(by_kind[kind], 1)
-        text = _FIXED.get(kind, note.detail)
-        warnings.append(f"{note.path}{_more_files(others, ' (and {})')}: {text}.")
-    if by_kind[UNMARKED] and not any(path.endswith(STRIPPED) for path in by_kind[DOCUMENTS]):
-        (note,), others = _documents(by_kind[UNMARKED], 1)
-        warnings.append(
-            f"--strip-gutenberg removed nothing, since no line like '*** START OF THE PROJECT "
-            f"GUTENBERG EBOOK' is in {note.path}{_more_files(others, ' or in {}')}."
-        )
-    if any(not note.amount for note in by_kind[CSV_FLAGS].values()):
-        warnings.append(
-            "no row of CSV was read with the --csv-… flags; check that they do not leave out all "
-            'lines, and for records = "auto" that the files end in .csv or .tsv.'
-        )
-    if any(not note.amount for note in by_kind[LEMMA_FOUND].values()):
-        warnings.append(
-            "no word was in the list of --lemmas; check that each line has a lemma and then its "
-            "forms, and add --lower if their case differs."
-        )
+        warnings.append(f"{note.path}{_more_files(others, ' (and {})')}: {note.detail}.")
     if empty := [name for name, note in by_kind[BATCH_FIELD].items() if name and not note.amount]:
         warnings.append(f"no JSON line has a value for {empty[0]!r}; check it in batch_columns.")
     return warnings
@@ -108,38 +52,15 @@ def check_inputs(notes: Iterable[InputNote]) -> None:
         (note,), others = _documents(by_kind[NOT_SELECTED], 1)
         if 1 + others >= int(note.subject):
             raise JobFailed(note.detail)
-    # A single field may rightly be absent, such as "error" in the log of a good day.
-    kinds = (FIELD_FOUND, GROUP_FOUND) if len(by_kind[FIELD_FOUND]) > 1 else (GROUP_FOUND,)
-    for kind in kinds:
-        if absent := _absent_field(by_kind, kind):
-            raise JobFailed(f"No record has {absent}.")
-
-
-def _absent_field(by_kind: dict[str, dict[str, InputNote]], kind: str) -> str:
-    """If `--field` or `--by` names a field that no record of the job has, return the part of an
-    error message that says so. Otherwise return "". `kind` selects the flag: `FIELD_FOUND` for
-    `--field`, or `GROUP_FOUND` for `--by`."""
-    what, flag = ("text", "--field") if kind == FIELD_FOUND else ("a value", "--by")
-    for name, count in by_kind[kind].items():
-        absent = by_kind[FIELD_ABSENT].items()
-        described = [note for key, note in absent if key.endswith(f" {kind} {name}")]
-        if described and not count.amount:
-            return f"{what} in the field {name!r}: {_found_instead(described, flag)}"
-    return ""
-
-
-def _found_instead(notes: list[InputNote], flag: str) -> str:
-    """Return the part of an error message that says what the input has instead of the field that
-    `flag` names. If one of the `notes` describes a record with other fields, these are listed.
-    Otherwise the message names a document that has no fields at all."""
-    note = min(notes, key=lambda note: note.path.startswith("lines "))
-    if not note.path.startswith("lines "):
-        return f"the record at {note.detail} of {note.subject} has {note.names}; correct {flag}"
-    if note.names == PLAIN_TEXT:
-        advice = "if it is CSV, let its name end in .csv"
-    else:
-        advice = "--extract reads the text of most documents"
-    return f"{note.subject} is {note.names}, which has no fields; leave out {flag} ({advice})"
+    for kind, what, flag in ((FIELD_FOUND, "text", "--field"), (GROUP_FOUND, "a value", "--by")):
+        for name, count in by_kind[kind].items():
+            if not count.amount and (note := by_kind[FIELD_ABSENT].get(f"{kind} {name}")):
+                can_go_on = kind == FIELD_FOUND and len(by_kind[kind]) == 1
+                raise JobFailed(
+                    f"No record has {what} in the field {name!r}: the record at {note.detail} of "
+                    f"{note.subject} has {note.names}; correct {flag}"
+                    f"{', or accept an empty result with --skip-unreadable' if can_go_on else ''}."
+                )
 
 
 def _by_kind(notes: Iterable[InputNote]) -> dict[str, dict[str, InputNote]]:

@@ -14,6 +14,7 @@ from unittest.mock import patch
 from engine.errors import JobFailed
 from engine.mapreduce.inputs.blocks import Block, Document, Reading
 from engine.mapreduce.inputs.decoding.source import Source
+from engine.mapreduce.inputs.input_files import Selection
 from engine.mapreduce.inputs.records import csv_syntax
 from engine.mapreduce.inputs.records.csv_advice import find_merged_rows
 from engine.mapreduce.inputs.records.csv_layout import layout_from
@@ -66,20 +67,19 @@ def content_of(reader: CsvReader, blocks: Iterable[Block]) -> tuple[list[Any], d
 
 
 def read(settings: CsvSettings, data: bytes, step: int, in_ranges: bool) -> Any:
-    """Return the content and the kinds of warnings, or the message of a refusal."""
-    kinds = set()
-    reading = Reading("csv", csv=settings, field="a", note=lambda note: kinds.add(note.kind))
+    """Return the content, or the message of a refusal."""
+    reading = Reading("csv", csv=settings, selection=Selection(replaces_invalid=True))
     reader, document = CsvReader(reading), Document("a.csv", "a.csv", "", "csv")
     try:
         if not in_ranges:
-            return content_of(reader, reader.read_stream(document, Source(data), step)), kinds
+            return content_of(reader, reader.read_stream(document, Source(data), step))
         with tempfile.TemporaryFile() as file:
             file.write(data)
             ends = list(reader.split_ends("a.csv", file, len(data), step))
             assert ends == sorted(set(ends))
             spans = pairwise([0, *ends[:12], *ends[12:][-1:]])
             ranges = (reader.read_range(document, file, *span, 3 * step) for span in spans)
-            return content_of(reader, (block for one in ranges for block in one)), kinds
+            return content_of(reader, (block for one in ranges for block in one))
     except JobFailed as error:
         return str(error)
 

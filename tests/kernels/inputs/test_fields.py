@@ -61,7 +61,7 @@ def all_strings(parts, length_max):
 
 
 def test_json_result_has_text_ends_and_missing_records():
-    data = b'{"a":{"b":"x\\ny"}}\n \r\n' + BOM_UTF8 + b'{"a":{"b":1}}\n[]\n{"a":{"b":"\xff"}}'
+    data = b'{"a":{"b":"x\\ny"}}\n \r\n' + BOM_UTF8 + b'{"a":{"b":null}}\n[]\n{"a":{"b":"\xff"}}'
     text, ends, missing, empty = json_field(data, ("a", "b"), b"\n\n")
     assert (text, list(ends), missing, empty) == (b"x\ny\n\n\xff\n\n", [5, 5, 5, 8], 2, 0)
 
@@ -92,9 +92,12 @@ def test_json_every_byte_in_every_place_equals_the_reference():
 
 def test_json_every_unicode_escape_equals_the_reference():
     for between in (b"", b" "):
-        escapes = between.join(b"\\u%04x" % code for code in range(1 << 16))
+        codes = (*range(0xDC80), *range(0xDD00, 1 << 16))
+        escapes = between.join(b"\\u%04x" % code for code in codes)
         assert check_json(b'{"a":"%s"}' % escapes)
-    for text in all_strings([b"\\ud800", b"\\uDBFF", b"\\udc00", b"\\udfff", b"\\n", b"\\u"], 4):
+    for text in all_strings(
+        [b"\\ud800", b"\\uDBFF", b"\\udc00", b"\\udc80", b"\\udfff", b"\\n", b"\\u"], 4
+    ):
         check_json(b'{"a":"%s"}' % text)
 
 
@@ -114,13 +117,22 @@ def test_json_escapes_at_every_distance_equal_the_reference():
         (b'{"a":{"b":"1"},"\\u0061":{"b":"2"}}', ["2"]),
         (b'{"a":{"b":"1","c":{"b":"2"}},"c":{"a":0,"b":"3"},"b":"4"}', ["1"]),
         (b'{"a":[{"b":"1"},{"b":"x","b":"2"},[{"b":"3"}],"4"]}', ["1\n\n2\n\n3"]),
-        (b'{"a":[{"b":"1"}],"a":[{"b":["2",3,""]}]}', ["2\n\n"]),
+        (b'{"a":[{"b":"1"}],"a":[{"b":["2",3,""]}]}', ["2\n\n3\n\n"]),
         (b'{"a":{"b":{"b":"1"}}}', []),
         (b'{"a":"1"}', []),
     ],
 )
 def test_json_field_is_the_last_one_on_the_path(line, values):
     assert check_json(line, ("a", "b")) == (values or [None])
+
+
+@pytest.mark.parametrize(
+    ("value", "is_refused"),
+    [(b'{"b":1}', True), (b'["x",[{"b":1}]]', True), (b"{ }", False), (b'1,"b":{"a":1}', False)],
+)
+def test_json_object_in_the_field_is_refused_on_request(value, is_refused):
+    assert check_json(line := b'{"a":%s}' % value)
+    assert (json_field(line, ("a",), b"\n", False, True) is None) == is_refused
 
 
 def test_json_beyond_the_limits_is_left_to_python():

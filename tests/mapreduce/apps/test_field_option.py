@@ -148,11 +148,33 @@ def test_ngrams_stop_at_the_end_of_a_record(job):
     assert counts("a.jsonl", job=job, ngram=2, **FIELD) == {"a b": 1, "b c": 1, "d e": 1, "f g": 1}
 
 
-def test_file_without_fields_is_left_out_with_a_warning(capsys):
+@pytest.mark.parametrize("rows", [1, 20_000])
+@pytest.mark.parametrize("suffix", ["csv", "parquet", "md"])
+def test_file_without_the_field_is_refused_or_skipped(suffix, rows):
     write("in/a.jsonl", table("jsonl"))
-    write("in/README.md", "[![badge](x)](y)\n\nIt has one file, text, and four rows.\n")
-    assert counts("in", **FIELD) == COUNTS
-    assert re.search(r"left out, first at line 1 of \S+/README\.md;", capsys.readouterr().err)
+    others = [{"body": f"no {number}"} for number in range(rows)]
+    write(f"in/b.{suffix}", table(suffix, others))
+    message = rf"b\.{suffix} has no (column 'text'.* 'body'|fields).* --skip-unreadable"
+    for place in ({"on": "inline"}, {"workers": 2}):
+        with pytest.raises(UsageError, match=message):
+            run("wordcount", "in", options=FIELD, **place)
+        result = run("wordcount", "in", options=FIELD, skip_unreadable=True, **place)
+        (warning,) = result.summary.warnings
+        assert (dict(result), "left out 1 document" in warning) == (COUNTS, True)
+    if suffix != "md":
+        assert counts("in", field="text\nbody")["no"] == rows
+
+
+def test_case_of_a_csv_column_matters_only_between_two_columns():
+    assert counts(write("a.csv", "ID,TEXT\nno,one\n"), **FIELD) == {"one": 1}
+    assert counts(write("a.csv", "TEXT,text\nno,one\n"), **FIELD) == {"one": 1}
+
+
+def test_column_that_occurs_twice_is_refused():
+    write("a.csv", "text,text\none,two\n")
+    with pytest.raises(JobFailed, match="`--csv-skip-lines 1 --csv-columns text,text_2`"):
+        counts("a.csv", **FIELD)
+    assert counts("a.csv", **FIELD, **{"csv-skip-lines": 1, "csv-columns": "a,text"}) == {"two": 1}
 
 
 def test_options_of_a_program_may_be_booleans_and_none():
@@ -227,56 +249,77 @@ def test_repeated_flag_reads_all_its_fields(suffix, capsys):
 
 
 @pytest.mark.parametrize("job", JOBS)
-def test_records_without_the_field_are_counted_and_the_first_is_named(job):
-    others = [{}, {"text": None}, {"text": 1}, {"text": []}, {"a": ROWS[0]}, ["text"], "text"]
+def test_records_without_the_field_are_counted(job):
+    others = [
+        {},
+        {"text": None},
+        {"text": float("nan")},
+        {"text": [{}]},
+        {"a": ROWS[0]},
+        ["text"],
+        "text",
+    ]
     result = check_job(job, write("a.jsonl", json_lines([*ROWS[:2], *others, *ROWS[2:]])), TEXTS)
-    (warning,) = result.summary.warnings
-    assert result.counters == {MISSING: len(others)}
-    assert f"'text' were left out, first at line 3 of {os.path.abspath('a.jsonl')};" in warning
+    assert (result.counters, result.summary.warnings) == ({MISSING: len(others)}, ())
+
+
+@pytest.mark.parametrize("bad", ["", "bad\n"])
+def test_numbers_and_booleans_are_text_as_they_are_written(bad):
+    write("a.jsonl", '{"t": 1984}\n{"t": [1.50, true, NaN]}\n' + bad)
+    result = run_inline("grep", "a.jsonl", options={"field": "t", "pattern": "."}, skip_bad=1)
+    assert sorted(line for _, line in result) == ["1.50", "1984", "true"]
+
+
+def test_parquet_column_of_numbers_or_nulls():
+    write("a.parquet", parquet_of({"year": [1984], "error": [None]}))
+    assert counts("a.parquet", job="grep", field="year", pattern=".") == {"a.parquet": "1984"}
+    assert counts("a.parquet", field="error") == {}
+
+
+@pytest.mark.parametrize("job", COUNTING_JOBS)
+def test_object_is_a_bad_record_unless_a_key_of_it_is_named(job):
+    write("a.jsonl", json_lines([{"t": "one"}, {"t": [{"text": "two", "type": "no"}]}]))
+    with pytest.raises(JobFailed, match=r"line 2: .* 't' is an object; .* such as 't\.text'"):
+        counts("a.jsonl", job=job, field="t")
+    assert check_job(job, "a.jsonl", ["one"], "t", skip_bad=1).summary.skipped == 1
+    check_job(job, "a.jsonl", ["one", "two"], "t\nt.text")
+
+
+def test_escape_of_an_undecoded_byte_is_refused_or_replaced():
+    write("a.jsonl", json.dumps({"text": "caf\udce9 noir", "id": "one"}))
+    with pytest.raises(JobFailed, match=r"line 1: .* --replace-invalid"):
+        counts("a.jsonl", **FIELD)
+    check_job("wordcount", "a.jsonl", ["caf noir"], replace_invalid=True)
+    check_job("wordcount", "a.jsonl", ["one"], "id")
 
 
 @pytest.mark.parametrize(
     ("suffix", "field", "found"),
     [
-        ("csv", "Text", "line 2 of .* has text in 'text', 'id'"),
+        ("csv", "texts", "has text in 'id', 'text'"),
         ("jsonl", "Text", "line 1 of .* has text in 'text', "),
-        ("jsonl", "number", "has a number in 'number' and text in "),
-        ("jsonl", "list", r"has a list of objects in 'list' and text in 'list\.a', "),
         ("jsonl", "list.1.a", r"has text in 'list\.a', "),
-        ("parquet", "absent", r"row 1 of .* has text in 'id', 'text', 'list\.a';"),
-        ("parquet", "number", "has int64 in 'number' and text in "),
+        ("parquet", "absent", r"has text in 'id', 'text', 'list\.a';"),
         ("parquet", "list", r"has a list of struct in 'list' and text in 'list\.a', "),
         ("parquet", "text.a", "has text in 'id', 'text'"),
     ],
 )
 @pytest.mark.parametrize("job", COUNTING_JOBS)
-def test_job_in_which_no_record_has_the_field_warns_and_names_others(job, suffix, field, found):
+def test_job_in_which_no_record_has_the_field_fails_and_names_others(job, suffix, field, found):
     rows = [row | {"number": 1, "list": [{"a": "two"}]} for row in ROWS]
-    write("in/README", "About these files\n")
     write(f"in/a.{suffix}", table(suffix, rows))
-    summary = run_inline(job, "in", options={"field": field}, out="out").summary
-    (warning,) = summary.warnings
-    assert re.match(f"no record has text in.*{found}", warning)
-    assert summary.distinct == 0
-
-
-def test_count_and_job_with_several_fields_fail_if_no_record_has_one():
-    write("a.jsonl", json_lines(ROWS))
-    with pytest.raises(JobFailed, match="no record has text in the field 'absent'"):
-        count("a.jsonl", field="absent", on="inline")
-    with pytest.raises(JobFailed, match="No record has text in the field 'absent'"):
-        run_inline("wordcount", "a.jsonl", options={"field": "text\nabsent"}, out="out")
+    with pytest.raises((JobFailed, UsageError), match=found):
+        run_inline(job, "in", options={"field": field}, out="out")
     assert not list(Path().glob("out/*"))
 
 
-@pytest.mark.parametrize(
-    ("text", "kind"),
-    [("<mediawiki>\n<page><text>a</text></page>\n", "a MediaWiki dump"), ("a\n", "plain text")],
-)
-def test_field_of_a_file_without_fields_warns_with_its_kind(text, kind):
-    path = write("a.gz", compress(text.encode(), "gz"))
-    warnings = " ".join(run_inline("wordcount", path, options=FIELD).summary.warnings)
-    assert f"a.gz is {kind}, which has no fields; leave out --field" in warnings
+def test_only_a_single_field_may_be_absent_with_skip_unreadable():
+    write("a.jsonl", json_lines(ROWS))
+    assert check_job("grep", "a.jsonl", [], "error", skip_unreadable=True).counters == {MISSING: 4}
+    with pytest.raises(JobFailed, match=r"No record has text in the field 'error'.* --skip-unr"):
+        count("a.jsonl", field="error", on="inline")
+    with pytest.raises(JobFailed, match=r"No record has text in the field 'error'.* --field\.$"):
+        run_inline("wordcount", "a.jsonl", options={"field": "text\nerror"}, skip_unreadable=True)
 
 
 def test_field_that_only_the_last_file_has_or_that_is_empty_is_no_error():
@@ -292,15 +335,13 @@ def test_records_are_counted_as_documents():
     assert documents["documents"] == {"JSON record": expected}
 
 
-def test_missing_fields_of_many_files_and_workers_give_one_warning(monkeypatch, capsys):
+def test_missing_fields_of_many_files_and_workers_are_counted(monkeypatch, capsys):
     corpora.cut_small(monkeypatch, Random(1))
     for number in range(40):
         data = json_lines([*ROWS, {}] * (100 if number < 2 else 1)).encode()
         write(f"in/{number:02}.json", compress(data, "gz") if number % 2 else data)
     result = run("wordcount", "in", options=FIELD, workers=2, out="out")
-    (warning,) = capsys.readouterr().err.splitlines()
-    assert "00.json and in 39 more files" in warning
-    assert result.counters == {MISSING: 238}
+    assert (result.counters, result.summary.warnings) == ({MISSING: 238}, ())
     assert f"{MISSING}: 238" in command(capsys, "wordcount in --field text --top 1").out
 
 
@@ -461,7 +502,7 @@ def test_first_step_of_a_pipeline_takes_the_options():
     options = FIELD | {"ngram": 2, "min_count": 2, "stop_words": write("stop", "x")}
     result = run_inline(CountThenGroup, "a.jsonl", options=options)
     assert list(result) == [(2, ["b c"]), (3, ["a b"])]
-    assert (result.counters, len(result.summary.warnings)) == ({MISSING: 1}, 1)
+    assert (result.counters, result.summary.warnings) == ({MISSING: 1}, ())
 
 
 @pytest.mark.parametrize("form", ["text", "csv", "jsonl", "parquet", "pairs"])

@@ -300,12 +300,10 @@ def test_names_that_are_not_utf8_stay_apart():
     assert counts("in", by="document") == {"caf\\xe8\tone": 1, "caf\\xe9\tone": 1}
 
 
-@pytest.mark.parametrize(("role", "has_warning"), [(["a", "b"], True), ("a, b", False)])
-def test_list_as_a_group_has_a_warning(role, has_warning):
+@pytest.mark.parametrize(("role", "by"), [(["a", "b"], "role[]"), ("a, b", "role")])
+def test_whole_list_names_a_group_on_request(role, by):
     write("in.jsonl", json_lines([{"text": "one", "role": role}]))
-    with run_inline("wordcount", "in.jsonl", options={"field": "text", "by": "role"}) as result:
-        assert dict(result) == {"a, b\tone": 1}
-        assert ("several values" in "".join(result.summary.warnings)) == has_warning
+    assert counts("in.jsonl", field="text", by=by) == {"a, b\tone": 1}
 
 
 def test_long_value_cannot_name_a_group():

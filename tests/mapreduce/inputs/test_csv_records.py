@@ -168,7 +168,14 @@ def test_unreadable_record_is_named_or_skipped(row, reason):
     path = write("a.csv.gz", gzip.compress(f'a,b\n\n"1\n",2\n{row}\n'.encode()))
     with pytest.raises(JobFailed, match=rf"byte 12 of \S+/a.csv.gz \(line 5: .*{reason}"):
         records(path)
-    assert records(path, skip_bad=1) == [{"a": "1\n", "b": "2"}]
+    assert records(path, skip_bad=1 + row.count("\n")) == [{"a": "1\n", "b": "2"}]
+
+
+def test_each_row_that_an_open_quote_swallows_counts_as_bad():
+    write("a.csv", 'a,b\n1,2\n3,"4\n' + "5,6\n\n" * 1000)
+    with pytest.raises(JobFailed, match=r"line 4: .* each line of which counts: a quote is not"):
+        records("a.csv", skip_bad=1)
+    assert run(request("a.csv", skip_bad=1001)).skipped == 1001
 
 
 def test_files_that_cannot_be_split_are_refused_by_their_own_name(monkeypatch):

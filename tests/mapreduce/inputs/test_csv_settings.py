@@ -94,18 +94,17 @@ def test_invalid_flag_is_refused(flags, message):
         read(TABLE, **flags)
 
 
-def test_settings_that_match_nothing_are_reported(capsys):
+def test_settings_that_match_nothing(capsys):
     with pytest.raises(UsageError, match="csv_columns must be a list"):
         read(TABLE, job=type("Text", (Rows,), {"csv_columns": "ab"}))
     with pytest.raises(JobFailed, match="ends after line 3, but 9 lines"):
         read(TABLE, skip_lines=9)
-    assert "has no ';', so it was read as one column" in read(TABLE, delimiter=";")[1]
+    with pytest.raises(JobFailed, match=r"KeyError: 'city'; .* --csv-delimiter"):
+        read(TABLE, job=ByCity, delimiter=";")
     done = command(capsys, "wordcount a.csv --top 1 --csv-quote none")
     assert (done.code, "reads no CSV, so --csv-quote has no effect" in done.err) == (2, True)
     line = '{"city": "Oslo", "amount": 1}'
-    assert "no row of CSV was read" in read(line, "a.jsonl", ByCity, quote="none")[1]
-    both = run_inline(ByCity, "a.jsonl", "a.csv", options={"csv-quote": "none"})
-    assert both.summary.warnings == ()
+    assert read(line, "a.jsonl", ByCity, quote="none") == ([1], "")
 
 
 def test_constructor_may_set_a_setting():
@@ -193,26 +192,24 @@ def test_resume_with_another_flag_is_refused():
 
 @pytest.mark.parametrize("delimiter", ",;\t")
 @pytest.mark.parametrize(
-    ("above", "is_silent"),
+    "above",
     [
-        ("# exported on Monday\n", True),
-        ('# a "quote, and, more\r\n#\r\n\r\n', True),
-        ("# long\n" * 5000, True),
-        ("// note\n", True),
-        ("# Exported\n# Monday{0} 3 May\n", True),
-        ("Sales 2026\n", False),
-        ("Sales|2026\n", False),
-        ('Disks 3.5"\n\n', False),
-        ('"Sales" of 2026\n# note\n\n', False),
-        ("Sales{0}\n{0}\n", False),
+        "# exported on Monday\n",
+        '# a "quote, and, more\r\n#\r\n\r\n',
+        "# long\n" * 5000,
+        "// note\n",
+        "# Exported\n# Monday{0} 3 May\n",
+        "Sales 2026\n",
+        "Sales|2026\n",
+        'Disks 3.5"\n\n',
+        '"Sales" of 2026\n# note\n\n',
+        "Sales{0}\n{0}\n",
     ],
     ids=range(10),
 )
-def test_lines_above_an_evident_header_are_left_out(above, is_silent, delimiter):
+def test_lines_above_an_evident_header_are_left_out(above, delimiter):
     above = above.format(delimiter)
-    rows, warning = read(above + TABLE.replace(",", delimiter))
-    assert rows == CITIES
-    assert not warning if is_silent else f"--csv-skip-lines {above.count(chr(10))} " in warning
+    assert read(above + TABLE.replace(",", delimiter)) == (CITIES, "")
 
 
 @pytest.mark.parametrize(
@@ -221,6 +218,7 @@ def test_lines_above_an_evident_header_are_left_out(above, is_silent, delimiter)
         ("Staff\n\nname;city\nAda;Oslo\n", {"name": "Ada", "city": "Oslo"}),
         ("Account;12\n\nday;to;sum\nMon;Ada;1,5\n", {"day": "Mon", "to": "Ada", "sum": "1,5"}),
         ("##format=4\n#CHROM\tPOS\nchr1\t7\n", {"#CHROM": "chr1", "POS": "7"}),
+        ("Account,12,\n,,\nday,to,sum\nMon,Ada,1\n", {"day": "Mon", "to": "Ada", "sum": "1"}),
         ("# note\namount\n1\n", {"amount": "1"}),
     ],
 )
@@ -251,13 +249,17 @@ def test_first_line_that_fits_the_rows_is_the_header(text, first):
 @pytest.mark.parametrize(
     "text", ["Staff\nname;city\nAda;Oslo\n", "# Monday, 3 May\nname,city\nAda,Oslo\n"]
 )
-def test_doubtful_title_is_the_header_with_a_warning(text):
-    rows, warning = read(text)
-    assert (len(rows), "for the header; if it is a title" in warning) == (2, True)
-    assert read(text, skip_lines=0) == (rows, "")
+def test_doubtful_title_is_refused_unless_a_setting_or_the_field_decides(text):
+    with pytest.raises(JobFailed, match=r"use --csv-skip-lines 1 .* otherwise --csv-skip-lines 0"):
+        read(text)
+    assert len(read(text, skip_lines=0)[0]) == 2
     assert read(text, skip_lines=1) == ([{"name": "Ada", "city": "Oslo"}], "")
-    with pytest.raises(JobFailed, match=r"KeyError: 'city'; .* use --csv-skip-lines 1 "):
-        read(text, job=ByCity)
+    assert counts("a.csv", field="city") == {"Oslo": 1}
+
+
+def test_field_confirms_a_doubtful_header():
+    assert counts(write("a.csv", "tags\nred|blue\nsize|big\n"), field="tags")["red"] == 1
+    assert counts(write("a.csv", "city,12\nOslo,5\n"), field="city") == {"Oslo": 1}
 
 
 @pytest.mark.parametrize(
@@ -266,7 +268,7 @@ def test_doubtful_title_is_the_header_with_a_warning(text):
         ("Staff\nname,city\nAda,Oslo\n", "'Staff', which is a title.* --csv-skip-lines 1 "),
         ("amount\n1,5\n2,5\n", "or read one column with --csv-delimiter tab"),
         ("# note\n#order,to\n#1,Ada\n#2,Bob\n3,Cy\n4,Di\n", "--csv-skip-lines 1 "),
-        ("Made,today\na,b,c\n1,2,3\n", "3 fields.* is a title .* --csv-skip-lines 1 "),
+        ("Made,today\na,b,c\n1,2,3\n", "or a title .* --csv-skip-lines 1 "),
         (f"{TABLE}# the end\n", "comments, use --csv-comment '#' "),
         ('id,name\n1,"the \\"big\\" one"\n', r"use --csv-escape '\\' "),
         ('id\tname\n1\t"the \\"big\\" one"\n', r"use --csv-escape '\\' "),
@@ -287,20 +289,57 @@ def test_message_names_the_setting(text, message):
     ("text", "message"),
     [
         ("Account;1234\nOwner;Ada\n\nday;sum\n01.02.2026;1,5\n", "--csv-skip-lines 3 "),
-        ("Account,1234,\n,,\nday,to,sum\n2026-01-02,Ada,1\n", "--csv-skip-lines 2 "),
         ("Sales, May 2026\n\nname,sum\na,1\n", "--csv-skip-lines 2 "),
-        ("1,20.5\n2,20.6\n", "only numbers; if it is a row, name the columns with --csv-columns"),
         ("# export\nx;y\n1;2 # or 3;4\n5;6\n", "--csv-comment '#' "),
-        ("Name, first;Sum, EUR\nA, B;1,5\n", "semicolons fit too"),
+        ("Name, first;Sum, EUR\nA, B;1,5\n", "commas and semicolons fit"),
     ],
 )
-def test_doubtful_header_that_fits_the_rows_gets_a_warning(text, message):
-    assert message in read(text)[1]
+def test_doubtful_header_that_fits_the_rows_is_refused(text, message):
+    with pytest.raises(JobFailed, match=message):
+        read(text)
 
 
-@pytest.mark.parametrize("text", ["2025,2026\n1,2\n", f"{TABLE}\n{TABLE}", f"{TABLE}\nx,y\nz,3\n"])
-def test_years_and_empty_lines_are_no_reason_for_doubt(text):
-    assert read(text)[1] == ""
+@pytest.mark.parametrize(
+    "text",
+    [
+        "1,20.5\n2,20.6\n",
+        "1,2,3\n4,5,6\n",
+        "Ada,12\nGrace,5\n",
+        "Ada,12\n",
+        "Ada,NA,12\nGrace,3,5\nCy,4,\n",
+        "Ada;10.12.1815\nGrace;09.12.1906\n",
+        "Ada,1815,1852\nGrace,1906,1992\n",
+    ],
+)
+def test_first_row_that_looks_like_data_is_refused(text):
+    with pytest.raises(JobFailed, match=r"looks like a row.* --csv-columns .* --csv-skip-lines 0"):
+        read(text)
+    names = ",".join("abc"[: len(re.split("[,;]", text.partition("\n")[0]))])
+    assert len(read(text, columns=names)[0]) == text.count("\n")
+    assert len(read(text, skip_lines=0)[0]) == text.count("\n") - 1
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "2025,2026\n1,2\n",
+        "country,2010,2000,1990\nPeru,29,26,22\n",
+        "country,1/22/20\nPeru,0\n",
+        "country,area,2020\nPeru,1.3,33\n",
+        ",0,1\n0,5,7\n",
+        "name,1\nAda,yes\n",
+        f"{TABLE}\n{TABLE}",
+        f"{TABLE}\nx,y\nz,3\n",
+    ],
+)
+def test_evident_headers_and_empty_lines_are_no_reason_for_doubt(text):
+    assert read(text) == read(text, skip_lines=0)
+
+
+def test_first_row_with_the_given_names_in_another_order_is_refused():
+    with pytest.raises(JobFailed, match=r"use --csv-skip-lines 1 .* otherwise --csv-skip-lines 0"):
+        read(TABLE, columns="amount,city")
+    assert len(read(TABLE, columns="amount,city", skip_lines=0)[0]) == 3
 
 
 def test_header_below_comments_may_have_no_rows():
@@ -319,8 +358,13 @@ def test_header_below_comments_may_have_no_rows():
         "name,\nAda,\nCy,note\nDi,5\n",
     ],
 )
-def test_table_that_only_resembles_one_with_a_title_keeps_its_rows(text):
-    assert read(text)[0] == read(text, skip_lines=0)[0]
+def test_table_that_only_resembles_one_with_a_title_loses_no_rows(text):
+    expected = read(text, skip_lines=0)
+    try:
+        found = read(text)
+    except JobFailed as error:
+        found = "otherwise --csv-skip-lines 0" in str(error) and expected
+    assert found == expected
 
 
 @pytest.mark.parametrize("mark", ["#", "//", " #", "%", "--"])
@@ -333,11 +377,8 @@ def test_comments_around_the_header_get_the_advice_that_reads_the_file(mark):
         for line in table.splitlines(keepends=True):
             text += "".join(f"{mark}{one}\n" for one in random.sample(texts, random.randint(1, 3)))
             text += line
-        try:
-            message = read(text)[1]
-        except JobFailed as error:
-            message = str(error)
-        assert f"--csv-comment '{mark}' " in message, text
+        with pytest.raises(JobFailed, match=f"--csv-comment '{mark}' "):
+            read(text)
     assert read(text, comment=mark) == read(table)
 
 
@@ -345,14 +386,21 @@ def test_header_that_begins_like_a_comment_is_not_lost_silently():
     text = f"#{TABLE}# note\n"
     with pytest.raises(JobFailed, match="together with --csv-columns"):
         read(text)
-    assert "'#city,amount' was left out as a comment" in read(text, comment="#")[1]
+    with pytest.raises(JobFailed, match="or the comment '#city,amount'; name the columns"):
+        read(text, comment="#")
     assert read(text, comment="#", columns="city,amount") == (CITIES, "")
     assert read(f"#old,names\n{TABLE}", comment="#", skip_lines=0) == (CITIES, "")
 
 
-def test_comment_that_is_read_as_a_row_gets_a_warning():
-    rows, warning = read(f"# note\n{TABLE}#Rome,3\n")
-    assert (len(rows), "byte 33 begins with #" in warning) == (3, True)
+def test_row_that_may_be_a_comment_is_refused():
+    text = f'# note\n{TABLE}"#Rome","3\n# 4"\n'
+    assert len(read(text)[0]) == 3
+    message = r"line 7: .* --csv-comment '#' .* --csv-skip-lines 1;"
+    with pytest.raises(JobFailed, match=message):
+        read(text := f"{text}#Rome,3\n")
+    with pytest.raises(JobFailed, match=message):
+        counts("a.csv", field="city")
+    assert (len(read(text, comment="#")[0]), len(read(text, skip_lines=1)[0])) == (3, 4)
 
 
 # --- quotes --------------------------------------------------------------------------------------
@@ -366,7 +414,7 @@ def test_tabs_with_quotes_that_can_only_be_plain_text():
 
 @pytest.mark.parametrize("delimiter", "\t,")
 @pytest.mark.parametrize("job", [Rows, "wordcount", "index", PythonCount])
-def test_rows_that_a_quote_has_merged_get_a_warning(job, delimiter, monkeypatch):
+def test_rows_that_a_quote_has_merged_are_refused(job, delimiter, monkeypatch):
     corpora.cut_small(monkeypatch, Random(1))
     header, _, body = FILMS.partition("\n")
     before = f"{header}\n" + "0\tx\t0\n" * 3000
@@ -375,15 +423,14 @@ def test_rows_that_a_quote_has_merged_get_a_warning(job, delimiter, monkeypatch)
         (before + body.replace("Plain\t2000\n", "Plain\t2000\n\n")).replace("\t", delimiter),
     )
     options = {} if job is Rows else {"field": "title"}
-    (warning,) = run_inline(job, "a.csv", options=options).summary.warnings
-    assert re.search(f"quote at byte {len(before) + 2} has merged .*--csv-quote none", warning)
+    with pytest.raises(JobFailed, match=r"line 3002: .* look like rows; .*--csv-quote none"):
+        run_inline(job, "a.csv", options=options)
+    assert run_inline(job, "a.csv", options=options, skip_bad=3).summary.skipped == 3
 
 
 def test_quote_after_a_space_inside_a_field_does_not_hide_merged_rows():
-    text = 'id, title\n1, a "b\n2, "Unfinished\n3, The 12"\n'
-    rows, warning = read(text)
-    assert len(rows) == 2
-    assert f"quote at byte {text.index('Unfinished') - 1} has merged" in warning
+    with pytest.raises(JobFailed, match=r"line 3: .* look like rows"):
+        read('id, title\n1, a "b\n2, "Unfinished\n3, Plain\n4, The 12"\n')
 
 
 def test_setting_for_quotes_ends_the_doubt():
@@ -393,8 +440,17 @@ def test_setting_for_quotes_ends_the_doubt():
     assert "Plain" in counts("a.tsv", field="title", **{"csv-quote": "none"})
 
 
-@pytest.mark.parametrize("text", ['a,b\n1,"x\ny"\n', 'a,b\n1,"x\ny,z"\n2,"a ""b"""\n'])
-def test_ordinary_line_breaks_in_quotes_get_no_warning(text):
+@pytest.mark.parametrize(
+    "text",
+    [
+        'a,b\n1,"x\ny"\n',
+        'a\n"x\ny\nz"\n',
+        'a,b\n1,"Dear Ada\nyes, please"\n',
+        'a,b\n1,"x\ny,z\ny,z"\n2,"a ""b"""\n',
+        'a,b\n1,"x\ny,z\ny,z"\n2,"a, b"\n',
+    ],
+)
+def test_ordinary_line_breaks_in_quotes_are_read(text):
     assert read(text)[1] == ""
 
 
@@ -403,13 +459,14 @@ def test_ordinary_line_breaks_in_quotes_get_no_warning(text):
 
 @pytest.mark.parametrize("job", [Rows, "wordcount", "index"])
 @pytest.mark.parametrize("name", ["a.csv", "a.csv.gz"])
-def test_malformed_header_gets_one_warning(job, name, monkeypatch):
+def test_malformed_header_is_refused(job, name, monkeypatch):
     corpora.cut_small(monkeypatch, Random(1))
     data = "city,Größe\n".encode("cp1252") + b"Oslo,1\n" * 2000
     write(name, compress(data, "gz") if "gz" in name else data)
     options = {} if job is Rows else {"field": "city"}
-    (warning,) = run_inline(job, name, options=options).summary.warnings
-    assert "2 bytes are not UTF-8; --encoding cp1252" in warning
+    with pytest.raises(UsageError, match=r"is not UTF-8 .* --encoding cp1252"):
+        run_inline(job, name, options=options)
+    assert list(run_inline(job, name, options=options, replace_invalid=True))
 
 
 def test_repeated_names_take_a_linear_number_of_steps():
@@ -429,7 +486,7 @@ def test_repeated_names_take_a_linear_number_of_steps():
     ("name", "text", "message"),
     [
         ("a.csv", TABLE.upper(), "KeyError: 'city'; the record has 'CITY'"),
-        ("a.csv", "Oslo,1\nLima,2\n", "KeyError: 'city'; .*--csv-columns"),
+        ("a.csv", "Oslo,a\nLima,b\n", "KeyError: 'city'; .*--csv-columns"),
         ("a.jsonl", '{"City ": 1}', "KeyError: 'city'; the record has 'City '"),
         ("a.jsonl", '[{"city": 1}]', 'whole JSON array; .*records = "json"'),
         ("part-0.json", '{"city": 1}', 'string indices .*; read JSON lines with records = "jsonl"'),

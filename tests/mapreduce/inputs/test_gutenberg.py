@@ -8,7 +8,6 @@ from mapreduce.corpora import compress, count_ngrams, run_inline, write
 
 from engine.mapreduce.inputs import gutenberg
 from engine.mapreduce.inputs.decoding.source import Source
-from engine.mapreduce.inputs.input_warnings import MARKER_DISTRUSTED
 
 START = "*** START OF THIS PROJECT GUTENBERG EBOOK CATS ***\n"
 END = "*** END OF THIS PROJECT GUTENBERG EBOOK CATS ***\n"
@@ -22,27 +21,24 @@ BOOK, LONG_BOOK, PREFACE = LINE * 60, LINE * 9000, "Preface\n\n" + LINE * 40
 STRIP = {"strip_gutenberg": True}
 
 
-def strip(text: str) -> tuple[list[str], bool]:
-    """Return the words that are kept, and whether a marker was distrusted."""
-    notes = []
-    kept = b"".join(gutenberg.strip_licence(Source(text.encode()), "a", notes.append))
-    return kept.decode().split(), any(note.kind == MARKER_DISTRUSTED for note in notes)
+def strip(text: str) -> list[str]:
+    """Return the words that are kept."""
+    return b"".join(gutenberg.strip_licence(Source(text.encode()))).decode().split()
 
 
 CASES = {
-    "end for start": (HEADER + END + "{0}" + END + LICENCE, "{0}", True),
-    "end for start, old end": (HEADER + END + "{0}" + OLD_END + END + LICENCE, "{0}", True),
-    "end for start, no end": (HEADER + END + "{0}", "{0}", True),
-    "preface": (LICENCE + OLD_START + "{0}" + OLD_END + PREFACE, "{0}" + PREFACE, True),
-    "text after the licence": (START + "{0}" + END + LICENCE + "{0}", "{0}{0}", True),
-    "no stars": (LICENCE + OLD_START.replace("*", "") + "{0}", "{0}", False),
-    "ordinary": (HEADER + START + "{0}" + OLD_END + END + LICENCE, "{0}", False),
+    "end for start": (HEADER + END + "{0}" + END + LICENCE, "{0}"),
+    "end for start, old end": (HEADER + END + "{0}" + OLD_END + END + LICENCE, "{0}"),
+    "end for start, no end": (HEADER + END + "{0}", "{0}"),
+    "preface": (LICENCE + OLD_START + "{0}" + OLD_END + PREFACE, "{0}" + PREFACE),
+    "text after the licence": (START + "{0}" + END + LICENCE + "{0}", "{0}{0}"),
+    "no stars": (LICENCE + OLD_START.replace("*", "") + "{0}", "{0}"),
+    "ordinary": (HEADER + START + "{0}" + OLD_END + END + LICENCE, "{0}"),
     "anthology": (
         HEADER + START + PREFACE + (LICENCE + OLD_START + "{0}" + OLD_END) * 2 + END + LICENCE,
         PREFACE + "{0}{0}",
-        False,
     ),
-    "two books": ((HEADER + START + "{0}" + END + LICENCE) * 2, "{0}{0}", False),
+    "two books": ((HEADER + START + "{0}" + END + LICENCE) * 2, "{0}{0}"),
 }
 
 
@@ -50,26 +46,25 @@ CASES = {
 @pytest.mark.parametrize("book", [BOOK, LONG_BOOK], ids=["short", "long"])
 @pytest.mark.parametrize("case", CASES)
 def test_book_is_kept_and_licence_is_not(case, book, end):
-    text, kept, is_distrusted = CASES[case]
-    found = strip(text.format(book).replace("\n", end))
-    assert found == (kept.format(book).split(), is_distrusted)
+    text, kept = CASES[case]
+    assert strip(text.format(book).replace("\n", end)) == kept.format(book).split()
 
 
 @pytest.mark.parametrize("marker", [START, OLD_START])
 def test_book_before_its_start_marker_is_kept(marker):
-    assert strip(BOOK + LICENCE + marker) == (BOOK.split(), True)
+    assert strip(BOOK + LICENCE + marker) == BOOK.split()
 
 
 def test_end_marker_is_no_credit():
-    assert strip(START + LINE + END + "terms") == (LINE.split(), False)
+    assert strip(START + LINE + END + "terms") == LINE.split()
 
 
 def test_tiny_book_between_two_end_markers_is_kept():
-    assert strip(f"licence\n{END}a book\n{END}licence\n") == (["a", "book"], True)
+    assert strip(f"licence\n{END}a book\n{END}licence\n") == ["a", "book"]
 
 
 def test_text_about_the_project_is_no_licence_if_it_is_far_longer():
-    assert strip(START + OLD_END + LICENCE * 4)[0][-5000:] == (LICENCE * 4).split()[-5000:]
+    assert strip(START + OLD_END + LICENCE * 4)[-5000:] == (LICENCE * 4).split()[-5000:]
 
 
 @pytest.mark.parametrize("line_end", ["\n", ""])
@@ -78,9 +73,8 @@ def test_html_edition(line_end):
     header = f"<html><head>{style}</head><body><p>{HEADER}</p><div><span>{START.strip()}</span>"
     body = f"</div>{line_end}<p>{BOOK}</p>{line_end}<div><span>"
     footer = f"{END.strip()}</span></div>{line_end}<p>{LICENCE}</p></body></html>"
-    words, is_distrusted = strip(header + body + footer)
+    words = strip(header + body + footer)
     assert (" ".join(words).partition("<p>")[2].partition("</p>")[0].split()) == BOOK.split()
-    assert not is_distrusted
     assert not {"Gutenberg.", "GUTENBERG", "margin:"} & set(words)
 
 
@@ -98,12 +92,12 @@ def test_html_edition(line_end):
     ],
 )
 def test_credits_are_removed_and_the_first_lines_are_not(credit):
-    assert strip(f"{START}\n{credit}{BOOK}{END}") == (BOOK.split(), False)
+    assert strip(f"{START}\n{credit}{BOOK}{END}") == BOOK.split()
 
 
 def test_title_page_that_names_a_producer_is_kept():
     book = f"CATS\n\nA play\n\nProduced by the Royal Theatre\n\nCopyright 1900\n\n{BOOK}"
-    assert strip(START + book + END)[0] == book.split()
+    assert strip(START + book + END) == book.split()
 
 
 def test_result_does_not_depend_on_the_pieces_of_the_source():
@@ -118,13 +112,12 @@ def test_result_does_not_depend_on_the_pieces_of_the_source():
         assert kept.count(LINE.encode()) == data.count(LINE.encode())
 
 
-def test_job_counts_stripped_documents_and_warns_of_a_distrusted_marker():
+def test_job_counts_stripped_documents():
     write("in/a.gz", compress((HEADER + END + BOOK + END + LICENCE).encode(), "gz"))
     write("in/b", START + BOOK + END)
     write("in/c", BOOK)
     result = run_inline("wordcount", "in", options=STRIP)
-    (warning,) = result.summary.warnings
-    assert "a.gz: a marker of Project Gutenberg would have removed more than a licence" in warning
+    assert not result.summary.warnings
     assert dict(result) == count_ngrams([BOOK] * 3)
     assert result.summary.notes["documents"]["text"]["stripped"] == 2
 
@@ -136,7 +129,7 @@ def test_stripped_records_are_counted():
 
 
 @pytest.mark.parametrize("options", [{}, {"field": "text"}])
-def test_job_warns_if_nothing_was_stripped(options):
+def test_text_without_markers_is_counted_whole(options):
     write("a", corpora.json_lines([{"text": BOOK}]) if options else BOOK)
-    (warning,) = run_inline("wordcount", "a", options=STRIP | options).summary.warnings
-    assert "--strip-gutenberg removed nothing" in warning
+    result = run_inline("wordcount", "a", options=STRIP | options)
+    assert (dict(result), result.summary.warnings) == (count_ngrams([BOOK]), ())

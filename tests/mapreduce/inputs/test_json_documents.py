@@ -89,10 +89,23 @@ def test_large_document_is_read_in_parts_unless_it_is_needed_whole(indent, monke
     write("a.json", json.dumps({"v": 1, "data": {"rows": ROWS}, "text": "no"}, indent=indent))
     result = run_inline("wordcount", "a.json", options={"field": "data.rows.text"})
     assert dict(result) == COUNTS
-    assert "was read in parts" in result.summary.warnings[-1]
+    assert (result.counters, result.summary.warnings) == ({}, ())
+    assert result.summary.notes["documents"]["JSON record"]["read"] == 1
     for job, options in (("wordcount", {"field": "data.rows.0.text"}), (Records, {})):
         with pytest.raises(JobFailed, match="begins in line 1 is longer than 64 MiB"):
             run_inline(job, "a.json", options=options)
+
+
+def test_records_around_large_ones_are_counted_once_and_a_part_is_not_skipped(monkeypatch):
+    monkeypatch.setattr(json_documents, "PART_BYTES", 1000)
+    records = [{"rows": ROWS[:1]}, {"rows": ROWS[1:150]}, {"rows": ROWS[150:]}, {}, {"rows": []}]
+    write("a.json", text := json.dumps(records))
+    result = run_inline("wordcount", "a.json", options={"field": "rows.text"})
+    assert (dict(result), result.counters) == (COUNTS, {corpora.MISSING: 2})
+    assert result.summary.notes["documents"]["JSON record"]["read"] == 3
+    write("a.json", text.replace('"id": 200', '"id": x'))
+    with pytest.raises(JobFailed, match="too large to be skipped: it is not valid JSON"):
+        run_inline("wordcount", "a.json", options={"field": "rows.text"}, skip_bad=9)
 
 
 @pytest.mark.parametrize("form", FORMS)

@@ -152,12 +152,7 @@ class Corpus:
         rows = [row for *_, content in self.documents for row in content.rows]
         missing = sum(row["text"] is None for row in rows) if "field" in options else 0
         assert result.counters == ({MISSING: missing} if missing else {})
-        # By chance, each line of a quoted text may have as many delimiters as a row.
-        warnings = [one for one in result.summary.warnings if "has merged lines" not in one]
-        has_licence = any(content.book != content.text for *_, content in self.documents)
-        strips_nothing = options.get("strip_gutenberg", False) and not has_licence
-        assert any("removed nothing" in one for one in warnings) == strips_nothing
-        assert len(warnings) == bool(missing) + strips_nothing
+        assert not result.summary.warnings
         assert result.summary.deaths == result.summary.attempts["failed"] == 0
         return result
 

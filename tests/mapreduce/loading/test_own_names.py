@@ -87,9 +87,9 @@ def test_csv_columns_that_share_a_name_with_the_first_row_are_refused(job):
     assert output(subclass(job, csv_skip_lines=0), HEADER + ROWS) == (["name 1", "Eve 1"], "")
 
 
-def test_header_that_a_keyword_makes_a_row_has_a_warning():
-    lines, warning = output(subclass(Towns, {"csv_columns": ("town", "name")}), HEADER + ROWS)
-    assert (lines, "--csv-skip-lines 1" in warning) == (["name 1", "Eve 1"], True)
+def test_header_that_a_keyword_would_make_a_row_is_refused():
+    with pytest.raises(JobFailed, match="if it is a header, use --csv-skip-lines 1"):
+        output(subclass(Towns, {"csv_columns": ("town", "name")}), HEADER + ROWS)
 
 
 def reader_of(name):

@@ -52,15 +52,17 @@ def find_merged_rows(data: bytes, dialect: Dialect, width: int) -> int:
     """Look for a stray quote that has merged several rows into one field. Return its offset, or -1.
 
     The sign is a quoted field that spans several lines, each of which has `width` fields like a
-    normal row.
+    normal row. Unless the delimiter is a tab, the field must contain it twice: a text of two lines
+    often has one comma.
     """
+    delimiters_min = 0 if dialect.delimiter == "\t" else 2
     delimiter = dialect.delimiter.encode()
     opening = rb'"(?<![^%b\n]")'  # a pattern that begins with the quote is found faster
     if dialect.spaces and delimiter != b" ":
         opening = rb'(?<![^%b\n]) *"'
     for field in re.finditer(opening % re.escape(delimiter) + rb'[^"]*(?:""[^"]*)*"', data):
         first, last = field.span()
-        if (end := data.find(b"\n", first, last)) < 0:
+        if (end := data.find(b"\n", first, last)) < 0 or field[0].count(delimiter) < delimiters_min:
             continue
         start = data.rfind(b"\n", 0, first) + 1
         while data.count(delimiter, start, end) == width - 1 or data[start:end] in (b"", b"\r"):

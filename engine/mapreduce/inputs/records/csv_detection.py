@@ -4,7 +4,7 @@ comments precede its header."""
 from __future__ import annotations
 
 import re
-from itertools import filterfalse, islice
+from itertools import filterfalse, islice, pairwise
 
 from engine.mapreduce.inputs.records.csv_syntax import (
     BETWEEN_RECORDS,
@@ -23,6 +23,10 @@ _comment = re.compile(" *(?:#|//)")
 """Matches the start of a line that counts as a comment if it is above the header: `#` or `//`."""
 _number = re.compile(r"[-+(]?[$€£]?\.?\d[\d.,:/ +TZe-]*[%)]?")
 """Matches amounts, dates and times, which are rarely the names of columns."""
+_date = re.compile(r".*\d[-/:]\d.*|\d\d?\.\d\d?\.\d+( .*)?")
+"""Matches the dates and times among the texts that `_number` matches."""
+_year = re.compile(r"(1[6-9]|2[01])\d\d")
+_NO_VALUES = ("", "-", "?", "na", "n/a", "nan", "null", "none", "\\n")
 
 
 def sample_rows(sample: str, dialect: Dialect) -> list[list[str]]:
@@ -57,9 +61,14 @@ def choose_dialect(sample: str, candidates: list[Dialect], suffix: str, width: i
 
 def shows_quoting(sample: str, delimiter: str) -> bool:
     """Return whether a CSV sample was clearly written with quoting: it begins with a quoted name,
-    or has a doubled quote inside a quoted field."""
-    if '""' not in sample and not sample.startswith('"'):
+    has a doubled quote inside a quoted field, or has a line that is no row if its quotes are plain
+    text."""
+    if '"' not in sample:
         return False
+    header, *lines = sample.split("\n")
+    count = header.count(delimiter)
+    if '"' not in header and any('"' in line and line.count(delimiter) != count for line in lines):
+        return True
     mark = re.escape(delimiter)
     doubled = rf'"(?<![^{mark}\n]")(?:[^"]*[^"\\{mark}\n])?""'
     return bool(re.match(rf'"[^"\n]*"[{mark}\r\n]', sample) or re.search(doubled, sample))
@@ -92,6 +101,10 @@ class LowerTable(Record):
     is_certain: bool
     """True if the lines before the header are certainly titles or comments, and cannot be the real
     header and the first rows."""
+
+    def header(self, sample: str) -> list[str]:
+        """Return the fields of the table's header, given the sample in which it was found."""
+        return _cells(sample.split("\n")[self.line], self.dialect)
 
 
 def is_comment(line: str) -> bool:
@@ -270,14 +283,33 @@ def _has_typed_header(rows: list[list[str]]) -> bool:
     return _are_names(rows[0]) and any(one and all(map(_is_number, one)) for one in columns)
 
 
-def looks_like_data(header: list[str]) -> bool:
-    """Return whether a supposed header is probably a row of data, because it has only numbers.
-    Consecutive numbers, such as 2025, 2026, still count as a header."""
-    names = [name.strip() for name in header]
-    if not names or not all(map(_is_number, names)):
+def looks_like_data(rows: list[list[str]]) -> bool:
+    """Return whether the first row may be data: it has a number above a column of numbers, or a
+    date above a column of dates, and nothing else shows that it is a header."""
+    header = [cell.strip() for cell in rows[0]]
+    numbers = list(filter(_is_number, header))
+    if not numbers:
         return False
-    is_integer = names[0].isdecimal() and len(names[0]) < 5 and len(names) > 1
-    return not is_integer or names != [str(int(names[0]) + n) for n in range(len(names))]
+    body = [[cell.strip() for cell in row] for row in rows[1:] if len(row) == len(header)]
+    if not header[0] and body and all(row[0] for row in body):  # the corner of a cross table
+        return False
+    steps = {first < second for first, second in pairwise(numbers)}
+    are_years = len(steps) == 1 and all(map(_year.fullmatch, numbers))
+    fits = False
+    for position, name in enumerate(header):
+        cells = [row[position] for row in body if row[position].lower() not in _NO_VALUES]
+        if name.lower() in _NO_VALUES or not all(map(_is_number, cells)):
+            continue
+        if not _is_number(name):
+            if cells:
+                return False
+        elif are_years:
+            fits |= bool(cells) and all(map(_year.fullmatch, cells))
+        else:
+            fits |= all(
+                bool(_date.fullmatch(cell)) == bool(_date.fullmatch(name)) for cell in cells
+            )
+    return fits
 
 
 def _is_number(field: str) -> bool:

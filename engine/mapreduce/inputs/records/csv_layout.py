@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import re
 from collections import deque
+from collections.abc import Sequence
 from itertools import dropwhile
 from typing import IO, Any
 
@@ -13,11 +14,11 @@ from engine.kernels.lines import is_utf8
 from engine.mapreduce.inputs.records.csv_advice import explain_row
 from engine.mapreduce.inputs.records.csv_detection import (
     DELIMITERS,
+    LowerTable,
     choose_dialect,
     comment_mark,
     filled_width,
     find_table,
-    is_comment,
     lacks_quoting,
     looks_like_data,
     sample_rows,
@@ -67,10 +68,12 @@ class Layout(Record):
     show that it uses quoting."""
     comment_mark: str = ""
     """The prefix, such as `#`, of the comments that were skipped above the header, or "". A later
-    line with this prefix causes a warning."""
+    row with this prefix is ambiguous."""
+    lines_above: int = 0
+    """Number of lines above the header."""
     malformed_header: bytes = b""
     remark: str = ""
-    """Warning about a doubtful header or delimiter, or ""."""
+    """Why the header or the delimiter is ambiguous, and the settings that decide it, or ""."""
 
 
 def layout_from(fields: tuple[Any, ...]) -> Layout:
@@ -79,21 +82,29 @@ def layout_from(fields: tuple[Any, ...]) -> Layout:
     return Layout(Dialect(*fields[0]), *fields[1:])
 
 
-def read_layout(path: str, file: IO[bytes], settings: CsvSettings) -> Layout:
-    """Detect the dialect of a CSV file, and read its header. Raises JobFailed."""
+def read_layout(
+    path: str, file: IO[bytes], settings: CsvSettings, wanted: Sequence[str] = ()
+) -> Layout:
+    """Detect the dialect of a CSV file, and read its header. Raises JobFailed.
+
+    `wanted` are the columns that the user has named. They decide which line is the header if the
+    text leaves that open.
+    """
     with long_fields():
-        return _LayoutReader(path, file, settings).read()
+        return _LayoutReader(path, file, settings, wanted).read()
 
 
 class _LayoutReader:
     """Detects the `Layout` of one CSV file. It advances `start` past titles and comments to the
     header, and chooses among the possible dialects."""
 
-    def __init__(self, path: str, file: IO[bytes], settings: CsvSettings) -> None:
+    def __init__(
+        self, path: str, file: IO[bytes], settings: CsvSettings, wanted: Sequence[str]
+    ) -> None:
         self.path, self.file, self.verbatim = path, file, bool(_job_output.search(path))
         if self.verbatim:
             settings = CsvSettings(quote='"', skip_lines=0)
-        self.settings = settings
+        self.settings, self.wanted = settings, set(wanted)
         self.start = self.lines_above = 0
         self.remark = self.comment_mark = ""
         self.left_out: deque[bytes] = deque(maxlen=100)
@@ -115,8 +126,9 @@ class _LayoutReader:
         dialect = choose_dialect(sample, self.candidates, suffix, width)
         if settings.skip_lines is None and not settings.columns:
             dialect, sample = self._skip_titles(dialect, sample)
-        is_set = settings.quote or settings.escape
-        may_lack_quoting = not is_set and not shows_quoting(sample, dialect.delimiter)
+        may_lack_quoting = not (
+            settings.quote or settings.escape or shows_quoting(sample, dialect.delimiter)
+        )
         if may_lack_quoting and dialect.delimiter == "\t" and lacks_quoting(sample):
             dialect, may_lack_quoting = dialect._replace(quote=""), False
         if settings.columns:
@@ -127,18 +139,22 @@ class _LayoutReader:
             if later and all(name.startswith(" ") for name in later) and not self.verbatim:
                 dialect = dialect._replace(spaces=True)
             header, data = self._read_header(dialect)
-            if not self.verbatim:
-                self.remark = self._doubt(header, dialect, sample) or self.remark
+            if header and not self.verbatim and not self._has_wanted(header):
+                self.remark = self.remark or self._doubt(header, dialect, sample)
         names = _column_names(header if self.verbatim else [name.strip() for name in header])
         required, end = filled_width(header) or len(header), self.start + len(data)
-        doubts = (may_lack_quoting, self.comment_mark, b"" if is_utf8(data) else data, self.remark)
+        malformed = b"" if is_utf8(data) else data
+        doubts = (may_lack_quoting, self.comment_mark, self.lines_above, malformed, self.remark)
         return Layout(dialect, tuple(header), names, required, end, self.verbatim, *doubts)
+
+    def _has_wanted(self, header: list[str]) -> bool:
+        return not self.wanted.isdisjoint(map(str.strip, header))
 
     def _check_first_row(self, sample: str, dialect: Dialect) -> None:
         """Check whether a file may have a header although the job names the columns itself.
 
         Raises JobFailed if the first row has a name of the attribute `csv_columns`. With a keyword
-        or a flag, a warning is prepared if it has all names, in another order or among others.
+        or a flag, the row is ambiguous if it has all names, in another order or among others.
         """
         settings = self.settings
         row = tuple(text.strip() for row in sample_rows(sample, dialect)[:1] for text in row)
@@ -153,8 +169,9 @@ class _LayoutReader:
             )
         if set(row).issuperset(settings.columns):
             self.remark = (
-                "the first row has the names of the columns, but was read as data; if it is a "
-                f"header, use {setting_advice('skip_lines', self.lines_above + 1)}"
+                "the first row has the given names of the columns; if it is a header, use "
+                f"{setting_advice('skip_lines', self.lines_above + 1)}, and otherwise "
+                f"--csv-skip-lines {self.lines_above}"
             )
 
     def _skip_preamble(self) -> str:
@@ -199,7 +216,7 @@ class _LayoutReader:
         """Skip the lines above a CSV file's header, by advancing `self.start`, if they certainly
         are titles or comments. Return the dialect, and a sample of the text from the header on.
 
-        If that is not certain, the first line stays the header, and a warning may be stored in
+        If that is not certain, the first line stays the header, and the doubt may be stored in
         `self.remark`. Raises JobFailed if that line clearly is not the header of the rows below it.
         """
         rows = sample_rows(sample, dialect)
@@ -209,19 +226,12 @@ class _LayoutReader:
             return dialect, sample
         first = repr(sample.partition("\n")[0].rstrip())[:100]
         advice = setting_advice("skip_lines", self.lines_above + table.line if table else "N")
-        if table and table.is_certain and not _may_be_one_column(rows):
-            *above, header = sample.split("\n")[: table.line + 1]
-            mark = table.dialect.delimiter
+        if table and self._is_header(table, sample, rows):
+            above = sample.split("\n")[: table.line]
             self.comment_mark = next(filter(None, map(comment_mark, reversed(above))), "")
-            are_comments = all(map(is_comment, filter(str.strip, above)))
-            if not are_comments or above[0].count(mark) == header.count(mark):
-                self.remark = (
-                    f"{first} was taken for a title, and line {self.lines_above + table.line + 1} "
-                    f"for the header; to confirm that, use {advice}, "
-                    "and otherwise --csv-skip-lines 0"
-                )
             self.file.seek(self.start)
             self.start += sum(len(read_line(self.path, self.file)) for _ in above)
+            self.lines_above += len(above)
             return table.dialect, self._read_sample()
         if comment:
             advice = setting_advice("comment", comment)
@@ -233,12 +243,21 @@ class _LayoutReader:
                     f"header of the rows below; leave out the lines above the header with "
                     f"{advice}, or read one column with --csv-delimiter tab."
                 )
-        if table or comment:
+        is_named = self._has_wanted(rows[0]) and not (
+            table and self._has_wanted(table.header(sample))
+        )
+        if (table or comment) and not is_named:
             self.remark = (
-                f"{first} was taken for the header; if it is a title or a comment, use {advice}, "
-                "and otherwise --csv-skip-lines 0"
+                f"{first} may be the header, or a title or comment above it; to leave it out, use "
+                f"{advice}, and otherwise --csv-skip-lines {self.lines_above}"
             )
         return dialect, sample
+
+    def _is_header(self, table: LowerTable, sample: str, rows: list[list[str]]) -> bool:
+        """Return whether the header is certainly that of `table`, and not the first of `rows`."""
+        if self._has_wanted(table.header(sample)) and not self._has_wanted(rows[0]):
+            return True
+        return table.is_certain and not _may_be_one_column(rows)
 
     def _read_header(self, dialect: Dialect) -> tuple[list[str], bytes]:
         end = find_record_end(self.path, self.file, dialect, self.start, self.start + 1)
@@ -254,8 +273,8 @@ class _LayoutReader:
             ) from error
 
     def _doubt(self, header: list[str], dialect: Dialect, sample: str) -> str:
-        """Return a warning if the header suggests that the delimiter is wrong, or that it is really
-        a row of data. Otherwise return ""."""
+        """Return why the delimiter may be wrong or the header may be a row of data, and the
+        settings that decide it. Otherwise return ""."""
         text = dialect.delimiter.join(header)
         for data in self.left_out if dialect.comment and self.settings.skip_lines is None else ():
             line = data.decode("utf-8", "replace").rstrip()
@@ -263,27 +282,23 @@ class _LayoutReader:
             fits = line.count(dialect.delimiter) + 1 == len(header) > 1 and line.count('"') % 2 == 0
             if fits and line.startswith(dialect.comment) and not is_prose:
                 return (
-                    f"{line!r:.100} was left out as a comment, and {text!r:.100} taken for the "
-                    "header; if that is a row, name the columns with --csv-columns (in a job: "
-                    "csv_columns), and otherwise use --csv-skip-lines 0"
+                    f"the header may be {text!r:.100} or the comment {line!r:.100}; name the "
+                    "columns with --csv-columns (in a job: csv_columns), or confirm the former "
+                    "with --csv-skip-lines 0"
                 )
-        if len(header) == 1 and "csv-delimiter" in self.settings.flags:
-            if dialect.delimiter not in text and any(mark in text for mark in DELIMITERS):
-                return (
-                    f"the header {text!r:.100} has no {dialect.delimiter!r}, so it was read as "
-                    "one column; check --csv-delimiter"
-                )
-        elif dialect.delimiter == "," and ";" in text and len(self.candidates) > 1:
+        if dialect.delimiter == "," and ";" in text and len(self.candidates) > 1:
             rows = filter(None, sample_rows(sample, dialect._replace(delimiter=";")))
             if len(widths := set(map(len, rows))) == 1 and widths != {1}:
                 return (
-                    "the rows were split at commas, but semicolons fit too; "
+                    "both commas and semicolons fit as its delimiter; "
                     f"choose, for example with {setting_advice('delimiter', ';')}"
                 )
-        if looks_like_data(header):
+        is_open = self.settings.skip_lines is None
+        if is_open and looks_like_data([header, *sample_rows(sample, dialect)[1:]]):
             return (
-                f"{text!r:.100} was taken for the header, although it has only numbers; "
-                "if it is a row, name the columns with --csv-columns (in a job: csv_columns)"
+                f"{text!r:.100} looks like a row, and not like a header; name the columns with "
+                "--csv-columns (in a job: csv_columns), or confirm the header with "
+                f"--csv-skip-lines {self.lines_above}"
             )
         return ""
 

@@ -12,9 +12,9 @@ from engine.errors import JobFailed
 from engine.kernels.fields import csv_field, csv_rows
 from engine.kernels.lines import count_lines
 from engine.mapreduce.inputs.blocks import NO_END, Block, Document, OnUnreadable, Reading
+from engine.mapreduce.inputs.decoding.invalid_text import first_invalid, invalid_text
 from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.input_files import HEAD_BYTES
-from engine.mapreduce.inputs.input_warnings import CSV_COMMENT, CSV_FLAGS, CSV_HEADER, CSV_MERGED
 from engine.mapreduce.inputs.records.csv_advice import explain_row, find_merged_rows
 from engine.mapreduce.inputs.records.csv_layout import (
     SAMPLE_BYTES,
@@ -35,7 +35,7 @@ from engine.mapreduce.inputs.records.csv_syntax import (
 )
 from engine.mapreduce.inputs.records.field_reader import TEXT_TYPE, Extracted, FieldReader
 from engine.mapreduce.inputs.records.record_formats import RECORD_BYTES_MAX
-from engine.mapreduce.messages import InputNote
+from engine.terminal import quote
 
 
 class CsvReader(FieldReader):
@@ -51,7 +51,8 @@ class CsvReader(FieldReader):
     def split_ends(self, path: str, file: BinaryIO, size: int, step: int) -> Sequence[int]:
         """Cut a file into ranges of about `step` bytes that end exactly after a row, and return
         their end offsets."""
-        layout, ends = read_layout(path, file, self._settings), []
+        layout, ends = self._read_layout(path, file), []
+        self._check_header(path, layout, size)
         end = layout.start
         while end + step < size:
             if (end := find_record_end(path, file, layout.dialect, end, end + step)) < size:
@@ -63,7 +64,7 @@ class CsvReader(FieldReader):
     ) -> Iterator[Block]:
         """Yield blocks with the CSV rows that begin in bytes [start, end) of a file, without the
         header."""
-        layout = read_layout(document.path, file, self._settings)
+        layout = self._read_layout(document.path, file)
         document, start = document._replace(layout=layout), max(start, layout.start)
         return self.cut(document, self.read_from(file, start, end), block_bytes, start, end, 0)
 
@@ -73,7 +74,7 @@ class CsvReader(FieldReader):
         while True:
             head = _Head(source.fill(size)[:size])
             try:
-                layout = read_layout(document.path, head, self._settings)
+                layout = self._read_layout(document.path, head)
             except JobFailed:
                 if head.furthest < size or size > 2 * RECORD_BYTES_MAX:
                     raise
@@ -83,9 +84,39 @@ class CsvReader(FieldReader):
                 if size > 2 * RECORD_BYTES_MAX:
                     raise JobFailed(f"{document.path} has no header; is this a CSV file?")
             size = min(8 * size, 2 * RECORD_BYTES_MAX + 1)
+        self._check_header(document.path, layout, len(head.getvalue()))
         line = 1 + count_lines(source.read(layout.start))
         document = document._replace(layout=layout)
         return self.cut(document, source, block_bytes, layout.start, NO_END, line)
+
+    def _read_layout(self, path: str, file: BinaryIO) -> Layout:
+        """Return the layout of a file. A column takes the spelling of a wanted name from which it
+        alone differs only in case."""
+        layout = read_layout(path, file, self._settings, self.wanted)
+        names = list(layout.names)
+        for name in self.wanted:
+            alike = [at for at, one in enumerate(names) if one.casefold() == name.casefold()]
+            if len(alike) == 1 and names[alike[0]] not in self.wanted:
+                names[alike[0]] = name
+        return layout._replace(names=tuple(names))
+
+    def _check_header(self, path: str, layout: Layout, size: int) -> None:
+        """Raise JobFailed if the header of a file of `size` bytes is ambiguous, and UnreadableFile
+        if it has invalid bytes, or if its rows lack the wanted columns."""
+        if (data := layout.malformed_header) and not self.reading.selection.replaces_invalid:
+            raise invalid_text(path, "its header", "utf-8", data, first_invalid(data))
+        if layout.remark:
+            raise JobFailed(f"{path}: {layout.remark}.")
+        if not self.wanted or layout.start >= size:
+            return
+        written = [name.strip() for name in layout.header]
+        if twice := [name for name in self.wanted if written.count(name) > 1]:
+            raise JobFailed(
+                f"{path} has several columns named {twice[0]!r}; replace its header with "
+                f"`--csv-skip-lines {layout.lines_above + 1} "
+                f"--csv-columns {quote(','.join(layout.names))}`."
+            )
+        self.check_columns(path, layout.names.__contains__, dict.fromkeys(layout.names, TEXT_TYPE))
 
     def uses_returns(self, source: Source) -> bool:
         """Return whether lines end with carriage returns alone. For CSV, it is enough that the
@@ -114,14 +145,12 @@ class CsvReader(FieldReader):
         with long_fields():
             try:
                 records: list[Any] = _parse_at_once(block)
-            except csv.Error, _WrongWidth:
+            except csv.Error, _BadRow:
                 records = []
                 for index, (_, record, reason) in enumerate(_parse_one_by_one(block)):
                     records.append(record)
                     if reason:
                         on_unreadable(index, reason)
-        self._note_doubts(block)
-        self._note_merged_rows(block, len(records))
         return records
 
     def plain_rows(self, block: Block) -> tuple[str, int]:
@@ -129,8 +158,6 @@ class CsvReader(FieldReader):
         and its number of rows. The number is 0 if the block needs Python's `csv` module instead."""
         layout = layout_from(block.document.layout)
         extracted = layout.names and _extract_column(block.data, layout, 0)
-        if extracted:
-            self._note_doubts(block)
         return layout.dialect.delimiter, len(extracted[1]) if extracted else 0
 
     def width(self, block: Block) -> int:
@@ -153,48 +180,7 @@ class CsvReader(FieldReader):
         layout = layout_from(block.document.layout)
         if name not in layout.names:
             return None
-        extracted = _extract_column(block.data, layout, layout.names.index(name), separator)
-        if extracted is not None:
-            self._note_doubts(block)
-        return extracted
-
-    def _note_doubts(self, block: Block) -> None:
-        """Report the `InputNote`s for a block: that CSV flags were applied, that the header is
-        doubtful, or that a row looks like a comment."""
-        layout, note = layout_from(block.document.layout), self.reading.note
-        path, data = block.document.path, block.data
-        if self._settings.flags and not layout.verbatim:
-            note(InputNote(CSV_FLAGS, "", 1))
-        if block.offset == layout.start and layout.remark:
-            note(InputNote(CSV_HEADER, path, 1, detail=layout.remark))
-        mark = (comment := layout.comment_mark).encode()
-        if mark and mark in data and (position := (b"\n" + data).find(b"\n" + mark)) >= 0:
-            detail = (
-                f"the line at {self.place(block, position)} begins with {comment} like the "
-                "comments above the header, but was read as data; to leave it out, use "
-                f"{setting_advice('comment', comment)}"
-            )
-            note(InputNote(CSV_COMMENT, path, 1, detail=detail))
-
-    def _note_merged_rows(self, block: Block, rows: int) -> None:
-        """Report an `InputNote` for a warning if a stray quote may have merged several lines of a
-        block into one field."""
-        layout, data = layout_from(block.document.layout), block.data
-        if not layout.may_lack_quoting:
-            return
-        lines = count_lines(data) if data.endswith(b"\n") else count_lines(data) + 1
-        if lines == rows:
-            return
-        if b'"' not in data or _extract_column(data, layout, 0):  # the kernel is faster
-            return
-        data = blank_comments(data, layout.dialect)
-        if (position := find_merged_rows(data, layout.dialect, len(layout.names))) >= 0:
-            detail = (
-                f"the quote at {self.place(block, position)} has merged lines that look like "
-                "rows into one field; if quotes are plain text in this file, use "
-                f"{setting_advice('quote', NO_QUOTE)}, and otherwise --csv-quote '\"'"
-            )
-            self.reading.note(InputNote(CSV_MERGED, block.document.path, 1, detail=detail))
+        return _extract_column(block.data, layout, layout.names.index(name), separator)
 
     def field_names(self, block: Block, position: int) -> Sequence[str]:
         """Return the names of the columns."""
@@ -227,24 +213,47 @@ def _extract_column(
 ) -> Extracted | None:
     """Extract one column from CSV rows with the compiled kernel. Returns None if the dialect or the
     rows have anything that the kernel cannot handle."""
-    delimiter, quote, escape, comment, spaces = layout.dialect
+    delimiter, quoting, escape, comment, spaces = layout.dialect
     if len(layout.names) != layout.required or spaces or layout.verbatim:
         return None
-    unknown = [escape, comment, *([quote, '"'] if quote != '"' else [])]  # to the kernel
-    if any(mark and mark.encode() in data for mark in unknown):
+    unknown = [escape, comment, *([quoting, '"'] if quoting != '"' else [])]  # to the kernel
+    if any(mark and mark.encode() in data for mark in unknown) or _has_comment(data, layout):
         return None
     marks = (delimiter.encode(), separator, layout.header[column].encode())
     return csv_field(data, column, layout.required, *marks, layout.may_lack_quoting)
 
 
+def _has_comment(rows: bytes, layout: Layout) -> bool:
+    """Return whether one of some rows begins like the comments above the header."""
+    if not layout.comment_mark or layout.dialect.comment:
+        return False
+    return blank_comments(rows, layout.dialect._replace(comment=layout.comment_mark)) != rows
+
+
+def _check_unambiguous(rows: bytes, layout: Layout) -> None:
+    """Raise _AmbiguousRow if one of some rows may be a comment, or several rows that a stray quote
+    has merged."""
+    if _has_comment(rows, layout):
+        raise _AmbiguousRow(
+            "it begins like the comments above the header; to leave such lines out, use "
+            f"{setting_advice('comment', layout.comment_mark)}, or to read them as rows "
+            f"--csv-skip-lines {layout.lines_above}"
+        )
+    if layout.may_lack_quoting and find_merged_rows(rows, layout.dialect, len(layout.names)) >= 0:
+        raise _AmbiguousRow(
+            "its quotes enclose lines that look like rows; if quotes are plain text in this file, "
+            f"use {setting_advice('quote', NO_QUOTE)}, or if not --csv-quote '\"'"
+        )
+
+
 def _parse_at_once(block: Block) -> list[dict[str, str]]:
     layout = layout_from(block.document.layout)
+    _check_unambiguous(data := blank_comments(block.data, layout.dialect), layout)
     names, width = layout.names, layout.required
     # A row that is not a record begins with an empty field or with the header's first one.
     unusual = {"", *layout.header[:1], *(f"\ufeff{name}" for name in layout.header[:1])}
     records = []
-    text = blank_comments(block.data, layout.dialect).decode("utf-8", "replace")
-    for row in parse_rows(text, layout.dialect):
+    for row in parse_rows(data.decode("utf-8", "replace"), layout.dialect):
         if len(row) == width and row[0] not in unusual:
             records.append(dict(zip(names, row)))  # noqa: B905  # a keyword costs 30 %
         elif (record := _make_record(row, layout)) is not None:
@@ -254,7 +263,8 @@ def _parse_at_once(block: Block) -> list[dict[str, str]]:
 
 def _parse_one_by_one(block: Block) -> Iterator[tuple[int, Any, str]]:
     """Parse a block row by row, so that a bad row does not affect the others. Yields (offset, dict,
-    "") for a good row, and (offset, raw text, reason) for an unreadable one."""
+    "") for a good row, and (offset, raw text, reason) for each line of an unreadable one, since a
+    stray quote may have swallowed any number of rows."""
     layout, position = layout_from(block.document.layout), 0
     data = blank_comments(block.data, dialect := layout.dialect)
     lines = BytesIO(data)
@@ -262,32 +272,47 @@ def _parse_one_by_one(block: Block) -> Iterator[tuple[int, Any, str]]:
         state = state_after(line, dialect, BETWEEN_RECORDS)
         while state and (line := lines.readline()):
             state = state_after(line, dialect, state)
-        text = data[position : lines.tell()].decode("utf-8", "replace")
+        row = data[position : lines.tell()]
+        text, reason = row.decode("utf-8", "replace"), ""
         try:
             if (record := _make_record(next(parse_rows(text, dialect)), layout)) is not None:
+                _check_unambiguous(row, layout)
                 yield position, record, ""
-        except (csv.Error, _WrongWidth) as error:
+        except _AmbiguousRow as error:
+            reason = str(error)
+        except (csv.Error, _BadRow) as error:
             reason = explain_row(error, text, dialect, "".join(layout.names[:1]))
-            if layout.remark and isinstance(error, _WrongWidth):
-                reason += f"; {layout.remark}"
-            yield position, text.rstrip("\r\n"), reason
+        if reason:
+            yield from _bad_lines(row, position, reason)
         position = lines.tell()
 
 
-class _WrongWidth(Exception):
-    """A row has more or fewer fields than the header."""
+def _bad_lines(row: bytes, position: int, reason: str) -> Iterator[tuple[int, str, str]]:
+    further = f"it continues a bad row, each line of which counts: {reason}"
+    for number, line in enumerate(BytesIO(row)):
+        if (text := line.rstrip(b"\r\n")) or not number:
+            yield position, text.decode("utf-8", "replace"), further if number else reason
+        position += len(line)
+
+
+class _BadRow(Exception):
+    """A row is valid CSV, but does not fit its table."""
+
+
+class _AmbiguousRow(_BadRow):
+    """A row can be read in two ways. The message names the settings that decide."""
 
 
 def _make_record(row: list[str], layout: Layout) -> dict[str, str] | None:
     """Convert the fields of a CSV row to a dict by column name. Returns None for an empty row or a
-    repeated header. Raises _WrongWidth if the row has too few or too many fields."""
+    repeated header. Raises _BadRow if the row has too few or too many fields."""
     names, required = layout.names, layout.required
     if not row or (not layout.verbatim and _is_filler(row, layout)):
         return None
     if len(row) < required or any(row[len(names) :]):
         fields = "1 field" if len(row) == 1 else f"{len(row)} fields"
         header = layout.dialect.delimiter.join(layout.header[:100])
-        raise _WrongWidth(f"it has {fields}, but the header {header!r:.100} has {required}")
+        raise _BadRow(f"it has {fields}, but the header {header!r:.100} has {required}")
     pairs = enumerate(zip(names, row, strict=False))
     return {name: field for number, (name, field) in pairs if field or number < required}
 

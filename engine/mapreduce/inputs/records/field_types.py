@@ -8,10 +8,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from engine.mapreduce.inputs.blocks import Block
-from engine.mapreduce.inputs.input_warnings import PLAIN_TEXT
 from engine.mapreduce.inputs.records.field_reader import TEXT_TYPE, field_path, is_index
 from engine.mapreduce.inputs.records.partitions import partitions_of
-from engine.mapreduce.inputs.records.record_formats import FORMATS
 from engine.terminal import quote
 
 _TOKEN = re.compile(r'"((?:[^"\\]++|\\.?)*+)(?:"\s*+(:)?|\Z)|[\[\]{}]|[\w.+-]+', re.DOTALL)
@@ -23,15 +21,10 @@ _LISTED_MAX = 12
 
 def describe_record(reader: Any, block: Block, position: int, names: Sequence[str]) -> str:
     """Describe the record at `position` for a message about the missing fields `names`: list the
-    fields that it does have. If its format has no fields, say what kind of text the document is."""
-    path = block.document.path
-    if FORMATS[block.document.format].has_fields:
-        partitions = dict.fromkeys(partitions_of(path), TEXT_TYPE)
-        own = reader.field_types(block, position)
-        return describe_types(own | {n: t for n, t in partitions.items() if n not in own}, names)
-    from engine.mapreduce.inputs.extraction.kinds import kind_of
-
-    return kind_of(path, block.data) or PLAIN_TEXT
+    fields that it does have."""
+    partitions = dict.fromkeys(partitions_of(block.document.path), TEXT_TYPE)
+    own = reader.field_types(block, position)
+    return describe_types(own | {n: t for n, t in partitions.items() if n not in own}, names)
 
 
 def describe_types(types: dict[str, str], names: Sequence[str] = ()) -> str:

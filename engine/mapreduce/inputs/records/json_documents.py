@@ -24,9 +24,6 @@ PART_BYTES = 16 << 20
 from it."""
 _PARTS = 16
 """Each part of an oversized JSON record has about `PART_BYTES` divided by this number."""
-IS_PART = ("part",)
-"""The value of `Document.layout` which marks a block as one part of a JSON record that was cut
-because it is larger than `PART_BYTES`."""
 _BEGINNING = re.compile(rb"(?:\xef\xbb\xbf)?\s*([\[{])")
 
 
@@ -54,24 +51,34 @@ def is_json_lines(source: Source) -> bool:
     return rest.startswith(b"{") and not line.endswith((b"[", b":"))  # a damaged first line
 
 
+def record_of_part(block: Block) -> int | None:
+    """If a block is a part of a JSON record that is larger than `PART_BYTES`, return the offset at
+    which that record begins. Otherwise return None."""
+    document = block.document
+    return document.layout[0] if document.format == "json" and document.layout else None
+
+
 def cut_documents(
     document: Document, source: Source, block_bytes: int, allows_parts: bool
 ) -> Iterator[Block]:
     """Yield the records of a JSON file in blocks. The records are the items of a top-level array,
     and any other top-level values.
 
-    With `allows_parts`, a record above `PART_BYTES` is cut into several smaller JSON values.
+    With `allows_parts`, a record above `PART_BYTES` is cut into several smaller JSON values, each
+    in a block of its own; see `record_of_part`.
     """
     offset, line, in_array, is_large = 0, 1, False, False
     size = block_bytes = min(block_bytes, PART_BYTES)
+    owner = document
     while data := source.fill(size + 1):
         is_last, openers = len(data) <= size, b""
-        lines, consumed, in_array = json_lines(memoryview(data)[:size], in_array, is_last)
+        lines, consumed, ends_in_array = json_lines(memoryview(data)[:size], in_array, is_last)
         if not consumed:
             if is_last:
                 raise _incomplete(document, f"the value that begins in line {line}")
             if allows_parts and size >= PART_BYTES and not is_large:
                 is_large, size = True, PART_BYTES // _PARTS
+                owner = document._replace(layout=(offset,))
                 continue
             cut = json_cut(data[:size]) if is_large else None
             if cut is None or cut[0] < size // 2:
@@ -84,12 +91,16 @@ def cut_documents(
                 continue
             comma, closers, openers = cut
             lines, consumed = json_lines(data[:comma] + closers, True, True)[0], comma + 1
+        elif is_large:  # its last part
+            consumed = lines.index(b"\n")
+            lines = lines[: consumed + 1]
+        else:
+            owner, in_array = document, ends_in_array
         taken, is_large = source.read(consumed), bool(openers)
         if is_large:
             source.fill(1)  # which lets go of a long look ahead, or each part would copy it
             source.unread(openers)
         if b"\n" in lines:
-            owner = document._replace(layout=IS_PART) if is_large else document
             yield Block(owner, lines, offset, consumed - len(openers), line, 0)
         offset += consumed - len(openers)
         line += count_lines(taken) - count_lines(openers)

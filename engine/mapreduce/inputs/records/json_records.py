@@ -14,7 +14,6 @@ from engine.kernels.fields import json_field
 from engine.mapreduce.inputs.blocks import Block, Document, OnUnreadable
 from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.input_files import HEAD_BYTES
-from engine.mapreduce.inputs.input_warnings import JSON_PARTS
 from engine.mapreduce.inputs.records.field_reader import (
     Extracted,
     FieldReader,
@@ -22,12 +21,18 @@ from engine.mapreduce.inputs.records.field_reader import (
     field_path,
     is_index,
 )
-from engine.mapreduce.inputs.records.json_documents import IS_PART, cut_documents, is_json_lines
+from engine.mapreduce.inputs.records.json_documents import cut_documents, is_json_lines
 from engine.mapreduce.inputs.records.line_records import split_lines
 from engine.mapreduce.inputs.records.record_formats import format_advice
-from engine.mapreduce.messages import InputNote
 
 _SPACE = " \t\r"
+_AS_WRITTEN = {
+    "parse_int": str,
+    "parse_float": str,
+    "parse_constant": lambda name: None if name == "NaN" else name,
+}
+"""Hooks for `json` that keep numbers as text. pandas writes NaN for a missing value."""
+_escaped_byte = re.compile("[\udc80-\udcff]")
 
 
 class JsonReader(FieldReader):
@@ -108,9 +113,13 @@ class JsonReader(FieldReader):
     ) -> Extracted | None:
         """Extract the field `name` from all records of a block with the compiled kernel, or return
         None if the kernel cannot handle the block."""
-        if tuple(block.document.layout) == IS_PART:
-            self.reading.note(InputNote(JSON_PARTS, block.document.path, 1))
-        return json_field(block.data, field_path(name), separator, as_label)
+        path = field_path(name)
+        return json_field(block.data, path, separator, as_label, not self._leads_into(path))
+
+    def _leads_into(self, path: tuple[str, ...]) -> bool:
+        """Return whether a further `--field` names a key of the objects at `path`."""
+        others = map(field_path, field_names(self.reading.field))
+        return any(other != path and other[: len(path)] == path for other in others)
 
     def parse_fields(
         self, block: Block, names: Sequence[str], on_unreadable: OnUnreadable, as_label: bool
@@ -118,13 +127,30 @@ class JsonReader(FieldReader):
         """Parse a block with Python's `json`, and return one list for each field in `names`, with
         that field's text in each record."""
         unreadable: dict[int, str] = {}
-        hooks = ("parse_int", "parse_float", "parse_constant") if as_label else ()
-        records = self._parse(block, unreadable.__setitem__, **dict.fromkeys(hooks, str))
-        for index, reason in unreadable.items():
-            records[index] = None
-            on_unreadable(index, reason)
-        paths = map(field_path, names)
-        return [[_text_at(record, path, as_label) for record in records] for path in paths]
+        records = self._parse(block, unreadable.__setitem__, **_AS_WRITTEN)
+        paths, rows = {name: field_path(name) for name in names}, []
+        for index, record in enumerate(records):
+            found = {name: _values_at(record, path) for name, path in paths.items()}
+            if reason := unreadable.get(index) or self._problem(found):
+                on_unreadable(index, reason)
+            rows.append({} if reason else found)
+        joiner = ", " if as_label else "\n\n"
+        return [[_join(row.get(name, []), joiner) for row in rows] for name in names]
+
+    def _problem(self, found: dict[str, list[Any]]) -> str:
+        """Return why the values of a record's fields are not text, or ""."""
+        for name, values in found.items():
+            for value in values:
+                if isinstance(value, dict):
+                    if not self._leads_into(field_path(name)):
+                        inner = ".".join((*field_path(name), next(iter(value))))
+                        return f"{name!r} is an object; name a key in it, such as {inner!r:.100}"
+                elif _escaped_byte.search(value) and not self.reading.selection.replaces_invalid:
+                    return (
+                        f"{name!r} has the escape of a byte that was never decoded; replace such "
+                        "bytes with --replace-invalid"
+                    )
+        return ""
 
     def field_types(self, block: Block, position: int) -> dict[str, str]:
         """Return the type of each field of the record at `position`, by dotted path, for error
@@ -167,9 +193,9 @@ class JsonDocumentReader(JsonReader):
         return block.line + block.data.count(b"\r", 0, position)
 
 
-def _text_at(record: Any, path: tuple[str, ...], as_label: bool) -> str | None:
-    """Return the strings that a parsed JSON record has at the nested keys `path`, joined into one,
-    or None. This is the Python equivalent of the kernel's `json_field`."""
+def _values_at(record: Any, path: tuple[str, ...]) -> list[Any]:
+    """Return the texts, and the objects that are not empty, which a parsed JSON record has at the
+    nested keys `path`. This is the Python equivalent of the kernel's `json_field`."""
     texts, waiting = [], [(record, 0)]
     while waiting:
         value, step = waiting.pop()
@@ -181,11 +207,16 @@ def _text_at(record: Any, path: tuple[str, ...], as_label: bool) -> str | None:
         elif key is not None:
             if isinstance(value, dict):
                 waiting.append((value.get(key), step + 1))
-        elif isinstance(value, str):
-            texts.append(value)
-        elif as_label and isinstance(value, bool):
+        elif isinstance(value, bool):
             texts.append(str(value).lower())
-    return (", " if as_label else "\n\n").join(texts) if texts else None
+        elif value or value == "":
+            texts.append(value)
+    return texts
+
+
+def _join(values: list[Any], joiner: str) -> str | None:
+    texts = [value for value in values if isinstance(value, str)]
+    return joiner.join(texts) if texts else None
 
 
 def _parse_regular(decoder: Any, lines: list[str]) -> list[Any] | None:

@@ -42,10 +42,23 @@ def column_types(schema: Any) -> list[tuple[str, str]]:
     return sorted(found, key=lambda pair: pair[1] != TEXT_TYPE)[:_TYPES_MAX]
 
 
+def has_column(schema: Any, name: str) -> bool:
+    """Return whether a schema has exactly one field `name`, with values that `column_text` can
+    convert to text."""
+    import pyarrow
+
+    keys = _keys(name, schema)
+    if not keys or schema.names.count(keys[0]) != 1:
+        return False
+    batch = pyarrow.record_batch([pyarrow.nulls(0, schema.field(keys[0]).type)], [keys[0]])
+    column = _values_at(batch, keys)[0]
+    return column is not None and _as_text(column) is not None
+
+
 def column_text(batch: Any, name: str, separator: bytes, as_label: bool) -> Extracted:
     """Extract the text of the field `name` from every row of an Arrow batch."""
     column, rows = _values_at(batch, _keys(name, batch.schema))
-    if column is None or (column := _as_text(column, as_label)) is None:
+    if column is None or (column := _as_text(column)) is None:
         return pack([None] * batch.num_rows, separator)
     validity, offsets, data = column.buffers()
     wide = str(column.type).startswith("large")
@@ -91,15 +104,15 @@ def _values_at(batch: Any, keys: tuple[str, ...]) -> tuple[Any, Any]:
             return None, None
 
 
-def _as_text(column: Any, as_label: bool) -> Any:
-    """Convert an Arrow array to a plain string or binary array. Returns None if its values are not
-    text; with `as_label`, other values are cast to text if possible."""
+def _as_text(column: Any) -> Any:
+    """Convert an Arrow array to a plain string or binary array. Returns None if its values cannot
+    be cast to text, as structs cannot."""
     if str(column.type).startswith("dictionary<"):
         column = column.dictionary_decode()
     if _is_text(column.type):
         return column.cast("large_binary") if str(column.type).endswith("view") else column
     try:
-        return column.cast("large_string") if as_label else None
+        return column.cast("large_string")
     except NotImplementedError, ValueError:
         return None
 

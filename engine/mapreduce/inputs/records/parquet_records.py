@@ -19,6 +19,7 @@ import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import accumulate
 from typing import Any, BinaryIO
 
@@ -27,13 +28,13 @@ from engine.extras import install_advice
 from engine.kernels.parquet_pages import PageReader
 from engine.mapreduce.inputs.blocks import Block, Document, OnUnreadable, Reading
 from engine.mapreduce.inputs.file_types import DamagedFile, UnreadableFile
-from engine.mapreduce.inputs.records.field_reader import (
-    TEXT_TYPE,
-    Extracted,
-    FieldReader,
-    field_names,
+from engine.mapreduce.inputs.records.field_reader import TEXT_TYPE, Extracted, FieldReader
+from engine.mapreduce.inputs.records.parquet_fields import (
+    column_text,
+    column_types,
+    columns_for,
+    has_column,
 )
-from engine.mapreduce.inputs.records.parquet_fields import column_text, column_types, columns_for
 from engine.mapreduce.inputs.records.record_formats import PARQUET_MAGIC, format_advice
 from engine.mapreduce.inputs.splits import SPLIT_BYTES_MIN
 from engine.mapreduce.job import Job
@@ -99,6 +100,9 @@ class ParquetReader(FieldReader):
         a range may also be longer, to keep a row group whole.
         """
         if self.reading.field:  # then the planner need not import pyarrow: see `group_boundary`
+            if self.reading.selection.skips_unreadable:  # a task with a range cannot skip its file
+                with _explain_errors(path):
+                    self._new_cursor(Document(path, "", "", "parquet"), file)
             return super().split_ends(path, file, size, step)
         with _explain_errors(path):
             table = _open(path, file)
@@ -135,7 +139,10 @@ class ParquetReader(FieldReader):
         batch_rows = _ARROW_BATCH_ROWS if self.reading.batches else batch_rows
         cursor = _Cursor(document, file, self._selected, batch_rows)
         if self.reading.field:
-            cursor.select_fields([*field_names(self.reading.field), self.reading.group_field])
+            cursor.select_fields(self.wanted)
+            if cursor.rows:
+                has = partial(has_column, cursor.schema)
+                self.check_columns(document.path, has, dict(cursor.layout))
         if self.reading.parquet_columns:
             self.columns |= dict.fromkeys(_column_paths(cursor.schema))
         return cursor
@@ -184,7 +191,7 @@ class ParquetReader(FieldReader):
         """Return the type of each column, for error messages. A requested text column is reported
         as "null" if the row at `position` has no value in it."""
         types, batch = dict(block.document.layout), batch_of(block).slice(position, 1)
-        for name in (*field_names(self.reading.field), self.reading.group_field):
+        for name in self.wanted:
             if types.get(name) == TEXT_TYPE and column_text(batch, name, b"\n", False)[2]:
                 types[name] = "null"
         return types
