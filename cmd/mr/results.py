@@ -7,6 +7,7 @@ import sys
 
 from engine.errors import JobFailed
 from engine.json_text import json_text
+from engine.mapreduce.inputs.input_files import HIDDEN_FILES, JOB_OUTPUTS
 from engine.mapreduce.units import format_bytes, plural
 from engine.runtime.termination import flush_streams, is_main_thread
 from engine.static_typing import TYPE_CHECKING
@@ -14,6 +15,9 @@ from engine.terminal import Verbatim, print_data, print_lines, print_notice, pri
 
 if TYPE_CHECKING:
     from engine.mapreduce.request import Request, Summary
+
+_SKIPPED = {HIDDEN_FILES: "hidden file", JOB_OUTPUTS: "earlier output"}
+"""The kinds that the line of the result counts, in place of the line of the documents."""
 
 
 def print_summary(
@@ -44,7 +48,7 @@ def print_summary(
         return
     for sample in summary.samples:
         print_notice(f"skipped: {sample}")
-    documents = summary.notes.get("documents", {})
+    documents = _documents(summary)
     if any(kind != "text" or one["stripped"] or one["skipped"] for kind, one in documents.items()):
         print_notice(documents_line(summary))
     print_lines(*summary_lines(job_title(request), request, summary))
@@ -67,11 +71,16 @@ def summary_lines(title: str, request: Request, summary: Summary) -> list[str]:
 def documents_line(summary: Summary) -> str:
     """Return the numbers of documents by kind, such as `documents: 8 text (2 empty), 1 PDF`."""
     kinds = []
-    for kind, numbers in summary.notes.get("documents", {}).items():
+    for kind, numbers in _documents(summary).items():
         total = numbers["read"] + numbers["skipped"] + numbers["empty"]
         rest = ", ".join(f"{n:,} {what}" for what, n in numbers.items() if n and what != "read")
         kinds.append(f"{total:,} {kind}" + (f" ({rest})" if rest else ""))
     return f"documents: {', '.join(kinds)}" if kinds else ""
+
+
+def _documents(summary: Summary) -> dict[str, dict[str, int]]:
+    found = summary.notes.get("documents", {})
+    return {kind: numbers for kind, numbers in found.items() if kind not in _SKIPPED}
 
 
 def job_title(request: Request) -> str:
@@ -156,6 +165,9 @@ def _summary_line(app: str, request: Request, summary: Summary) -> str:
     ]
     if summary.skipped:
         parts.append(f"{plural(summary.skipped, 'bad record')} skipped")
+    for kind, numbers in summary.notes.get("documents", {}).items():
+        if kind in _SKIPPED:
+            parts.append(f"{plural(numbers['skipped'], _SKIPPED[kind])} skipped")
     if summary.deaths:
         was = "was" if summary.deaths == 1 else "were"
         parts.append(f"{plural(summary.deaths, 'worker')} died and {was} replaced")

@@ -79,17 +79,19 @@ def run_small_word_count(
     if lost:
         _remove([*paths, output.journal_path])
         return None
-    warnings = tuple(inputs.warnings())
     attempts = dict.fromkeys(ATTEMPT_OUTCOMES, 0) | {"committed": len(cut) + len(parts)}
     notes = {"native": True, "kernel": job.native, "runs": min(len(cut), 1), "splits": len(cut)}
     empty = sum(not entry.size for entry in inputs)
     # The same figures as from `document_counts`, which takes too long to import.
     files = {"read": len(inputs) - empty, "stripped": 0, "skipped": 0, "empty": empty}
-    notes |= {"memory_bytes": memory, "documents": {"text": files}}
+    documents = {
+        kind: dict.fromkeys(files, 0) | {"skipped": n} for kind, n in inputs.skipped.items()
+    }
+    notes |= {"memory_bytes": memory, "documents": documents | {"text": files}}
     return Summary(
         seconds=monotonic() - start, bytes=size, words=words, distinct=keys, workers=1,
         attempts=attempts, rss_max_bytes=own_peak_memory(), output=output.path, skipped=0,
-        samples=(), deaths=0, notes=notes, warnings=warnings,
+        samples=(), deaths=0, notes=notes,
     )  # fmt: skip
 
 

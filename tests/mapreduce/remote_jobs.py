@@ -139,6 +139,10 @@ def paths(*urls: str) -> list[str]:
     return [entry.path for entry in inputs]
 
 
+def skipped(*urls: str) -> dict[str, int]:
+    return find_inputs(urls).skipped
+
+
 def read_parts(url: str, *readers: list[tuple[int, int]]) -> list[bytes]:
     """Read (start, size) pairs with one file for each of the `readers`, as attempts of a job do."""
     (entry,), parts = find_inputs([url]), []

@@ -2,7 +2,7 @@
 apply to local folders, URLs and archives.
 
 A Delta, Iceberg or Hudi table keeps the files of deleted and replaced rows. The output folder of an
-unfinished job lacks some of its files.
+unfinished job lacks some of its files, and one for spreadsheets has formulas in place of text.
 """
 
 from __future__ import annotations
@@ -13,11 +13,12 @@ from collections.abc import Callable, Collection
 
 from engine.errors import UsageError
 from engine.mapreduce.inputs.input_files import (
+    SUCCESS,
+    TEMPORARY,
     UPLOADING,
     is_hidden,
     is_url,
     public_name,
-    visible_names,
 )
 from engine.mapreduce.outputs.output_committer import MANIFESTS, OUTPUT_PREFIX
 from engine.record import Record
@@ -89,13 +90,11 @@ class FolderRules:
 
     `list_folder` must return all names in a folder, including hidden ones, or an empty list if it
     cannot be listed. It is used to look for a table's metadata, also in the parent folders of
-    Parquet files. `warn` is called with each warning.
+    Parquet files.
     """
 
-    def __init__(
-        self, list_folder: Callable[[str], Collection[str]], warn: Callable[[str], object] = len
-    ) -> None:
-        self._list_folder, self._warn = list_folder, warn
+    def __init__(self, list_folder: Callable[[str], Collection[str]]) -> None:
+        self._list_folder = list_folder
         self._listed: set[str] = set()
         """The folders whose file names `check_folder` has already examined, so that they need not
         be searched again for the metadata of a Delta, Iceberg or Hudi table."""
@@ -105,8 +104,8 @@ class FolderRules:
         """Maps the folder of each Delta, Iceberg or Hudi table to the one file in it that the user
         has named as an input. Naming a second one is an error."""
 
-    def check_folder(self, folder: str, names: list[str]) -> list[str]:
-        """Check an input folder that contains `names`, and return those names that are not hidden.
+    def check_folder(self, folder: str, names: list[str]) -> None:
+        """Check an input folder that contains `names`.
 
         Raises UsageError if the folder is a Delta, Iceberg or Hudi table, lies inside one, or is
         the output of an unfinished job. Checking a folder before its subfolders saves requests.
@@ -121,29 +120,21 @@ class FolderRules:
             table = self._find_above(folder, text)
         if table:
             raise UsageError(table.describe())
-        if "_temporary" in names and "_SUCCESS" not in names:
-            self._warn(
-                f"{public_name(folder)} has _temporary and no _SUCCESS, so the Spark or Hadoop job "
-                "that writes it may not have finished; check that it has all its files."
-            )
-        return visible_names(names)
 
     def check_file(self, path: str, *, is_named: bool = False) -> None:
         """Check a single input file whose folder is not read as a whole, such as the match of a
         pattern.
 
         Raises UsageError if it belongs to a Delta, Iceberg or Hudi table, or to the output of an
-        unfinished job. If the user has named just one file of a table (`is_named`), that only
-        causes a warning. Several named files are an error, since they usually come from a pattern
-        that the shell has expanded.
+        unfinished job. The user may name one file of a table (`is_named`). Several named files are
+        an error, since they usually come from a pattern that the shell has expanded.
         """
         folder, _, name = path.rpartition("/")
         if name.startswith(OUTPUT_PREFIX) and folder not in self._finished:
             self._check_finished(folder, self._list_folder(folder))
-        if name.endswith(".parquet") and (table := self._find_above(folder, name)):
-            if not is_named or self._named.setdefault(table.folder, path) != path:
-                raise UsageError(table.describe())
-            self._warn(f"{public_name(path)} was read as a plain file, but {table.describe()}")
+        table = self._find_above(folder, name) if name.endswith(".parquet") else None
+        if table and (not is_named or self._named.setdefault(table.folder, path) != path):
+            raise UsageError(table.describe())
 
     def _check_finished(self, folder: str, names: Collection[str]) -> None:
         if UPLOADING in names:
@@ -205,7 +196,25 @@ def describe_unfinished(folder: str) -> str:
     """Return the message for the output folder of a job that is running or was killed."""
     return (
         f"{public_name(folder)} is the output of a job that has not finished; "
-        "wait for that job, or finish it with --resume."
+        "wait for that job, finish it with --resume, or leave it out with --exclude."
+    )
+
+
+def unfinished_spark_output(folder: str) -> UsageError:
+    """Return the error for a folder that has `_temporary`, but no `_SUCCESS`."""
+    return UsageError(
+        f"{public_name(folder).rstrip('/')} has {TEMPORARY} and no {SUCCESS}, so the Spark or "
+        "Hadoop job that writes it has not finished; wait for that job, or read the files that it "
+        f"has so far with --exclude {TEMPORARY}."
+    )
+
+
+def spreadsheet_output(folder: str) -> UsageError:
+    """Return the error for the output of a job with `--spreadsheet`."""
+    return UsageError(
+        f"{public_name(folder).rstrip('/')} was written with --spreadsheet, so it has formulas "
+        'such as ="007" in place of text; write it again with --format csv, or leave it out with '
+        "--exclude."
     )
 
 

@@ -12,7 +12,7 @@ import os
 from engine.errors import JobFailed
 from engine.mapreduce.store_url import is_store_url
 from engine.record import Record
-from engine.static_typing import Any, Callable, Iterable, Mapping
+from engine.static_typing import Any, Iterable, Mapping
 
 HEAD_BYTES = 4096
 """Number of bytes that are read to detect a format."""
@@ -33,20 +33,37 @@ FOLDER_MARKER = "_$folder$"
 UPLOADING = "_uploading.json"
 """Name of the marker file that exists in a remote output folder while a job is still uploading to
 it."""
-FOLDER_MARKS = ("_delta_log", ".hoodie", "metadata", ".parquet", "mr-out-", "_temporary", UPLOADING)
+SUCCESS, TEMPORARY = "_SUCCESS", "_temporary"
+"""Names in an output folder of Spark or Hadoop: the marker of a finished job, and the folder in
+which a running job writes."""
+_MARKERS = frozenset(
+    (SUCCESS, TEMPORARY, UPLOADING, "_manifest.json", "_source.json", ".job", ".steps")
+)
+"""Names with which engine, Spark and Hadoop record the state of a folder."""
+_OF_TOOLS = frozenset((
+    "__pycache__", "__MACOSX", "_counts.tsv", "_metadata", "_common_metadata", "_spark_metadata",
+    "_delta_log", "_symlink_format_manifest", "_impala_insert_staging", "_orc_acid_version",
+))  # fmt: skip
+"""Further files and folders that programs keep for themselves. `_counts.tsv` has the expected
+counts of a corpus of `engine data`."""
+_COMMIT_PREFIXES = ("_started_", "_committed_vacuum", "_committed_")
+"""Beginnings of the markers of Databricks, which end with the number of a transaction."""
+MAILDIR_FOLDERS = ("cur", "new", "tmp")
+HIDDEN_FILES, JOB_OUTPUTS = "hidden", "job output"
+"""The kinds under which a job's summary counts the skipped hidden files and folders, and the
+skipped outputs of other jobs."""
+FOLDER_MARKS = ("_delta_log", ".hoodie", "metadata", ".parquet", "mr-out-", UPLOADING)
 """A file name can indicate a Delta, Iceberg or Hudi table, or the output of an unfinished job, only
 if it contains one of these strings. The module `folder_rules` is imported only for such a name,
 which saves most jobs the import."""
-EDITION_MARKS = ("-0.txt", "-8.txt", "-0.zip", "-8.zip")
-"""Substrings of the file names of Project Gutenberg's editions. The module `editions` is imported
-only if a name contains one."""
+DUPLICATE_MARKS = ("-0.txt", "-8.txt", *COMPRESSED_SUFFIXES)
+"""Substrings of the names of Project Gutenberg's editions and of compressed copies, in lower case.
+The module `duplicates` is imported only if a name contains one."""
 PART_MARKS = (".z", ".7z", ".rar", ".tar", ".tgz", ".txz", ".tbz", ".tzst", ".gz", ".bz2", ".xz")
 """Substrings of the file names of split archives. The module `split_archives` is imported only if a
 name contains one."""
 
 EDITIONS, AFTER_END, NO_BYTES = "editions", "after end", "no bytes"
-"""Kinds of `InputNote` about an archive or compressed file: it has several editions of a book, has
-data after its end, or is empty. Their `detail` is the text of the warning."""
 NOT_SELECTED = "not selected"
 """Kind of the `InputNote` for an archive or compressed input in which `--include` and `--exclude`
 select nothing.
@@ -143,17 +160,22 @@ def public_name(text: str) -> str:
     return f"{scheme}://{rest}"
 
 
+def has_wildcard(text: str) -> bool:
+    """Return whether a local path may be a glob pattern."""
+    return any(mark in text for mark in "*?[")
+
+
 def is_hidden(name: str) -> bool:
     """Return whether a file or directory is skipped when the directory that contains it is an
     input.
 
     These names are skipped:
 
-    * those that begin with "." or "_", as in Hadoop and Spark, except partitions such as "_day=1";
+    * those that begin with ".";
     * backup copies of editors ("notes.txt~"), and lock files of Office ("~$notes.docx");
-    * the files that Windows adds, and Hadoop's markers of folders in S3.
+    * the markers of jobs, and what Windows and tools such as Python add to folders.
     """
-    if name[:1] == "_" and "=" not in name:
+    if name[:1] == "_" and (name in _OF_TOOLS or is_marker(name)):
         return True
     return (
         name.startswith((".", "~$"))
@@ -162,37 +184,29 @@ def is_hidden(name: str) -> bool:
     )
 
 
-def visible_names(names: list[str]) -> list[str]:
-    """Return those of a directory's `names` that are not hidden (see `is_hidden`)."""
+def is_marker(name: str) -> bool:
+    """Return whether a hidden name only records the state of a job or folder. The summary does not
+    count these, since they come and go while jobs run."""
+    if name.startswith(_COMMIT_PREFIXES):
+        return any(name.removeprefix(prefix).isdecimal() for prefix in _COMMIT_PREFIXES)
+    if name[:1] == "." and (name.startswith(".engine-") or name.endswith(".manifest.json")):
+        return True
+    return name in _MARKERS or name.endswith(FOLDER_MARKER)
+
+
+def split_hidden(names: list[str]) -> tuple[list[str], list[str]]:
+    """Divide a directory's `names` into the visible and the hidden ones (see `is_hidden`)."""
     text = "/".join(["", *names]).lower()
     if not any(mark in text for mark in ("/.", "/_", "~", FOLDER_MARKER, *SYSTEM_FILES)):
-        return names
-    return [name for name in names if not is_hidden(name)]
+        return names, []
+    hidden = dict.fromkeys(filter(is_hidden, names))
+    return [name for name in names if name not in hidden], list(hidden)
 
 
-def is_hidden_match(relative: str, pattern: str) -> bool:
-    """Return whether a path that matches a glob pattern must still be skipped, because it has a
-    hidden component that the pattern does not name explicitly, as `.*` would."""
-    from fnmatch import fnmatchcase
-
-    asked = [part for part in pattern.split("/") if is_hidden(part)]
-    hidden = filter(is_hidden, relative.split("/"))
-    return not all(any(fnmatchcase(name, part) for part in asked) for name in hidden)
-
-
-def warn_of_outputs(outputs: Mapping[str, None], warn: Callable[[str], None]) -> None:
-    """Warn if an input folder contains both ordinary files and the output folders of other jobs.
-
-    The keys of `outputs` are the paths of these output folders. A further key "" means that there
-    are ordinary files too.
-    """
-    if "" not in outputs:
-        return
-    for output in filter(None, outputs):
-        warn(
-            f"{output} is the output of another job, and was read like the other files of its "
-            "INPUT; if that is unintended, name the others without it."
-        )
+def is_partition(folder: str) -> bool:
+    """Return whether a folder is named like `day=1`. If a job has written it, it is still a part of
+    the table above it, and is read with the table's other files."""
+    return "=" in folder.rstrip("/").rpartition("/")[2]
 
 
 def order_outputs(paths: Iterable[str], manifests: Mapping[str, dict[str, Any]]) -> list[str]:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 
 from engine.mapreduce.inputs.input_files import InputFile
-from engine.mapreduce.request import WARNINGS_MAX
 from engine.static_typing import TYPE_CHECKING, Iterable, Iterator
 
 if TYPE_CHECKING:
@@ -35,14 +34,16 @@ class InputList:
         self.named: list[str] = []
         """Paths of the files that were named as INPUTs, and not only found in a folder."""
         self.unfinished: list[str] = []
-        """The folders among the inputs that are outputs of unfinished jobs and have no files yet.
-        This job's own output folder may be one of them."""
+        """The outputs of unfinished jobs that have no files yet, and that the job would read if
+        they were finished. This job's own output folder may be one of them."""
+        self.skipped: dict[str, int] = {}
+        """Number of the hidden files and of the outputs of other jobs that are not in the list, by
+        their kinds in the summary."""
         self.queries: dict[str, str] = {}
         """For each input whose URL has a query, a hash of that query, by the input's path."""
         self.notes: list[InputNote] = []
-        """Notes about the files that `--skip-unreadable` has left out of the list."""
+        """Notes about the files that were left out of the list."""
         self._warnings: list[str] = []
-        self._more_warnings = 0
         self._pages: list[list[InputFile] | bytes] = []
         self._last: list[InputFile] = []
         self._unpacked: dict[int, list[InputFile]] = {}
@@ -51,7 +52,7 @@ class InputList:
         """Return a copy of this list that has no files, but keeps the other data about the inputs,
         such as `roots` and the warnings."""
         copy = InputList()
-        copy.roots, copy._more_warnings = self.roots, self._more_warnings
+        copy.roots, copy.skipped = self.roots, self.skipped
         copy._warnings, copy.queries = list(self._warnings), self.queries
         copy.notes, copy.named = self.notes, self.named
         return copy
@@ -99,17 +100,12 @@ class InputList:
         return self._unpacked[number]
 
     def warn(self, text: str) -> None:
-        """Add a warning about an input that may be unintended."""
-        if len(self._warnings) == WARNINGS_MAX:
-            self._more_warnings += 1
-        elif text not in self._warnings:
-            self._warnings.append(text)
+        """Add a warning about an input."""
+        self._warnings.append(text)
 
     def warnings(self) -> list[str]:
-        """Return the warnings about the inputs. If there are too many, a last line says how many
-        were left out."""
-        more = [f"and {self._more_warnings} more such inputs."] if self._more_warnings else []
-        return self._warnings + more
+        """Return the warnings about the inputs."""
+        return self._warnings
 
 
 def _pack(page: list[InputFile]) -> bytes:

@@ -11,25 +11,36 @@ from stat import S_IFREG, S_IROTH, S_ISDIR, S_ISREG
 
 from engine.errors import EngineError, NotFoundError, UsageError
 from engine.mapreduce.inputs.input_files import (
-    COMPRESSED_SUFFIXES,
-    EDITION_MARKS,
+    DUPLICATE_MARKS,
     FOLDER_MARKS,
     HEAD_BYTES,
+    HIDDEN_FILES,
+    JOB_OUTPUTS,
     PART_MARKS,
     STDIN,
+    SUCCESS,
+    TEMPORARY,
     InputFile,
     Selection,
-    is_hidden_match,
+    has_wildcard,
     is_local,
+    is_marker,
+    is_partition,
     is_url,
     order_outputs,
     selection_of,
+    split_hidden,
     stream_input,
-    visible_names,
-    warn_of_outputs,
+    without_file_scheme,
 )
 from engine.mapreduce.inputs.input_list import InputList
-from engine.mapreduce.outputs.output_committer import MANIFEST, OUTPUT_PREFIX, STEPS, read_manifest
+from engine.mapreduce.outputs.output_committer import (
+    JOB,
+    MANIFEST,
+    OUTPUT_PREFIX,
+    STEPS,
+    read_manifest,
+)
 from engine.mapreduce.outputs.output_formats import SPREADSHEET
 from engine.mapreduce.store_url import is_store_url, parse_store_url
 from engine.static_typing import TYPE_CHECKING, Any, Callable, Iterable, Iterator
@@ -48,8 +59,8 @@ fewer files, loading the kernel would take longer than it saves."""
 _Status = tuple[int, int, tuple[int, int, int]]
 """What the listing keeps of a `stat` result: (mode, device, (size, mtime in ns, inode))."""
 _Found = tuple[str, _Status, str]
-"""A file that the listing has found: (path, status, output folder). The last is the subdirectory
-that holds the file if that is another job's output, and otherwise ""."""
+"""A file that the listing has found: (path, status, output folder). The last is the file's folder
+if the file is an output of another job, and otherwise ""."""
 _ALL = Selection()
 
 
@@ -61,7 +72,7 @@ def selection_for(request: Request) -> Selection:
         return selection
     from engine.mapreduce.inputs.path_filter import roots_of
 
-    return selection._replace(roots=tuple(roots_of(map(_path_of_file_url, request.inputs))))
+    return selection._replace(roots=tuple(roots_of(map(without_file_scheme, request.inputs))))
 
 
 def find_inputs(
@@ -70,15 +81,20 @@ def find_inputs(
     """Return all files of a job's INPUTs. The INPUTs keep their order, and the files of a directory
     or pattern are sorted by path.
 
-    In directories, hidden files are left out (`is_hidden`), and so is the manifest of another job's
-    output. A file that can be reached in several ways, as through links, is listed once. Neither
-    standard input nor the data at a URL is read.
+    Directories and patterns leave out hidden files (`is_hidden`), what a Maildir has besides mail,
+    and the outputs of other jobs if there are other files too. A file that can be reached in
+    several ways, as through links, is listed once. Neither standard input nor the data at a URL is
+    read.
 
     An error names the file or folder that cannot be used. It is also an error if `selection` leaves
     no file, unless `may_be_empty` is set.
     """
     inputs = InputList()
     inputs.extend(_Finder(inputs, selection).find(names, may_be_empty=may_be_empty))
+    if inputs.skipped:
+        from engine.mapreduce.inputs.document_counts import SKIPPED, count_note
+
+        inputs.notes += [count_note(kind, SKIPPED, n) for kind, n in inputs.skipped.items()]
     return inputs
 
 
@@ -96,7 +112,7 @@ def find_small_inputs(
 
 
 class _Finder:
-    """Finds the files of a job's INPUTs. It yields the files, and records warnings and other
+    """Finds the files of a job's INPUTs. It yields the files, and records what it skips and other
     details in the `InputList` to which the caller adds them."""
 
     def __init__(self, inputs: InputList, selection: Selection) -> None:
@@ -110,10 +126,20 @@ class _Finder:
         """Number of the files and folders that `--include` or `--exclude` has left out, or that
         were skipped as unreadable."""
         self._skipped: set[str] = set()
-        self._editions: dict[str, list[str]] = {}
+        self._duplicates: dict[str, list[str]] = {}
+        self._in_duplicates: set[str] = set()
+        """All paths in `_duplicates`. The user may name these in addition to their folder."""
         self._inodes: dict[int, int] = {}
         """Bit set of the inodes that were already listed, so that no file is read twice. Each value
         has the bits of 64 consecutive inodes of one device."""
+        self._folders: dict[int, int] = {}
+        """Bit set of the folders that were listed."""
+        self._hidden: dict[int, int] = {}
+        """Bit set of the hidden files and folders that were passed. Another INPUT may name them."""
+        self._outputs: dict[str, tuple[int, int]] = {}
+        """The (device, inode) of a file of each output folder that was passed."""
+        self._unfinished: list[str] = []
+        """The outputs without files that were found in the current INPUT."""
         self._sources: dict[str, str] = {}
         """For each input found so far that is not a local file, its path as messages show it, by
         its full URL. This detects an input that is given twice."""
@@ -122,14 +148,11 @@ class _Finder:
         self._remote: RemoteFinder | None = None
 
     def find(self, names: Iterable[str], *, may_be_empty: bool = False) -> Iterator[InputFile]:
-        for name in map(_path_of_file_url, names):
+        for name in map(without_file_scheme, names):
             is_file = name != "-" and not is_url(name)
             yield from self._find_local(name) if is_file else self._find_other(name)
-        self._find_editions("", sorted(filter(is_local, self._inputs.named)))
-        if self._editions:
-            from engine.mapreduce.inputs.editions import describe_editions
-
-            self._inputs.warn(f"{describe_editions(self._editions)}.")
+        self._check_duplicates()
+        self._count_skipped()
         if self._inodes or self._sources or may_be_empty:
             return
         if self._inputs.notes:
@@ -153,12 +176,9 @@ class _Finder:
             from engine.mapreduce.inputs.remote.remote_listing import RemoteFinder
 
             if self._remote is None:
-                warn, unfinished = self._inputs.warn, self._inputs.unfinished.append
-                self._remote = RemoteFinder(
-                    warn, self._warn_of_spreadsheet, unfinished, self._paths
-                )
+                self._remote = RemoteFinder(self._inputs.unfinished.append, self._skip, self._paths)
             entries = self._remote.find(name)
-            self._warn_of_copies("", sorted(entry.path for entry in entries))
+            self._find_duplicates("", sorted(entry.path for entry in entries))
         for entry in entries:
             key = entry.path if name == "-" or is_store_url(name) else canonical_url(entry.source)
             if key not in self._sources:
@@ -171,39 +191,59 @@ class _Finder:
                 if name in ("-", entry.source):
                     self._inputs.named.append(entry.path)
                 yield entry
+            elif name == entry.source and entry.path in self._in_duplicates:
+                self._inputs.named.append(entry.path)
             elif name in ("-", entry.source):
                 raise _given_twice(entry.path, self._sources[key])
 
     def _find_local(self, name: str) -> Iterator[InputFile]:
         """Yield the input files for an INPUT that is a local path or glob pattern. Raises
         NotFoundError if it has no files."""
-        is_pattern = any(mark in name for mark in "*?[") and not os.path.lexists(name)
-        unfinished, left_out = len(self._inputs.unfinished), self._left_out
+        is_pattern = has_wildcard(name) and not os.path.lexists(name)
+        left_out, self._unfinished = self._left_out, []
         files = self._match(name) if is_pattern else self._list(name, is_named=True)
-        absolute, inodes = os.path.abspath(name), self._inodes
-        outputs: dict[str, None] = {}
-        for path, (mode, device, identity), output in files:
-            outputs[output] = None
+        absolute, inodes, is_empty = os.path.abspath(name), self._inodes, True
+        for path, (mode, device, identity), _ in self._without_outputs(files):
+            is_empty = False
             if mode & _TYPE_AND_ACCESS != _PUBLIC_FILE and not self._is_readable(path, mode):
+                continue
+            if not identity[0] and self._is_empty_download(path):
                 continue
             inode = identity[2]
             key, bit = device << 64 | inode >> 6, 1 << (inode & 63)
             if not (known := inodes.get(key, 0)) & bit:
                 inodes[key] = known | bit
                 yield tuple.__new__(InputFile, (path, identity, "", False))  # twice as fast
-            elif path == absolute:
+            elif path == absolute and path not in self._in_duplicates:
                 same = (one.path for one in self._inputs if one.identity[2] == inode)
                 raise _given_twice(path, next(same))
-        is_empty = not outputs and self._left_out == left_out
-        if is_empty and self._inputs.unfinished[unfinished:]:
+        if not is_empty or self._left_out != left_out:
+            return
+        if self._unfinished:
             from engine.mapreduce.inputs.folder_rules import describe_unfinished
 
-            raise NotFoundError(describe_unfinished(self._inputs.unfinished[-1]))
-        if is_empty:
-            _check_outside_archives(name)
-            what = "no file matches this pattern" if is_pattern else "no files in it to read"
-            raise NotFoundError(f"{name}: {what}.")
-        warn_of_outputs(outputs, self._inputs.warn)
+            raise NotFoundError(describe_unfinished(self._unfinished[-1]))
+        _check_outside_archives(name)
+        what = "no file matches this pattern" if is_pattern else "no files in it to read"
+        raise NotFoundError(f"{name}: {what}.")
+
+    def _without_outputs(self, files: Iterable[_Found]) -> Iterator[_Found]:
+        """Yield the files of one INPUT, except for the outputs of other jobs. These are yielded
+        only if it has nothing else."""
+        outputs, has_others = [], False
+        for found in files:
+            if found[2]:
+                outputs.append(found)
+            else:
+                has_others = True
+                yield found
+        if has_others:
+            self._outputs |= {folder: (one[1], one[2][2]) for _, one, folder in outputs}
+            return
+        self._inputs.unfinished += self._unfinished
+        for folder in dict.fromkeys(folder for _, _, folder in outputs):
+            _check_manifest(folder, read_manifest(folder))
+        yield from outputs
 
     def _list(self, name: str, *, is_named: bool = False) -> Iterable[_Found]:
         """Return the file `name` itself, or all files below it if it is a directory. `is_named` is
@@ -221,13 +261,15 @@ class _Finder:
             _check_outside_archives(name)
             raise
         if S_ISDIR(status[0]):
-            return self._walk(path, status, set(), "")
+            return self._walk(path, status, is_named)
         if needs_choice and is_named and not self._choose("", [path], is_named=True):
             return []
         if rules := self._rules_for(os.path.basename(path)):
             rules.check_file(path, is_named=is_named)
         if is_named:
             self._inputs.named.append(path)
+            if path.endswith(".csv") and os.path.basename(path).startswith(OUTPUT_PREFIX):
+                _check_manifest(folder := os.path.dirname(path), read_manifest(folder))
         return [(path, status, "")]
 
     def _choose(self, prefix: str, names: list[str], *, is_named: bool = False) -> list[str]:
@@ -257,6 +299,19 @@ class _Finder:
             self._skip(path, error, error.reason)
             return True
         return False
+
+    def _is_empty_download(self, path: str) -> bool:
+        """Return whether a file of 0 bytes is skipped because it should be compressed or an
+        archive. Without `--skip-unreadable`, that raises UnreadableFile."""
+        from engine.mapreduce.inputs.file_types import UnreadableFile, failed_download
+
+        if failed_download(path, b""):
+            text = (
+                f"{path} has 0 bytes, too few for a compressed file or archive; copy it again, "
+                "or leave it out with --exclude or --skip-unreadable."
+            )
+            self._skip(path, UnreadableFile(text), "0 bytes")
+        return path in self._skipped
 
     def _skip(self, path: str, error: EngineError, reason: str) -> None:
         """Handle a file or folder that cannot be read: record it as skipped if the job has
@@ -300,95 +355,212 @@ class _Finder:
         if self._folder_rules is None:
             from engine.mapreduce.inputs.folder_rules import FolderRules
 
-            self._folder_rules = FolderRules(_names_in, self._inputs.warn)
+            self._folder_rules = FolderRules(_names_in)
         return self._folder_rules
 
-    def _match(self, pattern: str) -> Iterator[_Found]:
-        outputs: dict[str, str] = {}
-        for match in _match_pattern(pattern):
-            for path, _, output in self._list(match):
-                outputs.setdefault(path, output)
-        paths = sorted(outputs)
-        self._warn_of_copies("", paths)
-        manifests = _read_manifests(paths)
-        for path, manifest in manifests.items():
-            self._warn_of_spreadsheet(os.path.dirname(path), manifest)
-        for path in order_outputs(paths, manifests):
-            yield path, _stat(path), outputs[path]
+    # --- folders and patterns ---
 
-    def _walk(
-        self, folder: str, status: _Status, above: set[tuple[int, int]], output: str
-    ) -> Iterator[_Found]:
+    def _match(self, pattern: str) -> Iterator[_Found]:
+        from functools import lru_cache
+
+        from engine.mapreduce.inputs.local_patterns import match_pattern
+
+        unfinished = []
+
+        @lru_cache(2)
+        def list_folder(name: str) -> tuple[list[str], list[str]]:
+            found = self._read_folder(folder := os.path.abspath(name))
+            if self._is_unfinished_by_spark(folder, found):
+                unfinished.append(os.path.join(folder, ""))
+            return _split_names(folder, found)
+
+        root, matches = match_pattern(pattern, list_folder, self._pass_hidden)
+        paths = sorted({path for match in matches for path, _, _ in self._list(match)})
+        for folder in unfinished:
+            if any(path.startswith(folder) for path in paths):
+                from engine.mapreduce.inputs.folder_rules import unfinished_spark_output
+
+                raise unfinished_spark_output(folder)
+        self._find_duplicates("", paths)
+        manifests = _read_manifests(paths)
+        named = os.path.abspath(root)
+        for path in order_outputs(paths, manifests):
+            folder, name = os.path.split(path)
+            manifest = name.startswith(OUTPUT_PREFIX) and manifests.get(f"{folder}/{MANIFEST}")
+            is_output = manifest and _may_skip_output(folder, manifest, folder == named)
+            yield path, _stat(path), folder if is_output else ""
+
+    def _walk(self, top: str, status: _Status, is_named: bool) -> Iterator[_Found]:
         """Yield the files below a directory. Symbolic links to directories are followed, unless
         they lead back to a directory that encloses them."""
-        here, prefix = (status[1], status[2][2]), os.path.join(folder, "")
-        if here in above:
-            return
-        if self._paths and self._paths.folder(prefix[:-1]).is_excluded:
-            self._left_out += 1
-            return
-        try:
-            found = os.listdir(folder)
-        except OSError as error:
-            text = f"{folder}: cannot be listed ({error.strerror})."
-            self._skip(folder, NotFoundError(text), "a folder without access")
-            return
-        rules = self._rules_for("/".join(found))
-        names = sorted(rules.check_folder(folder, found) if rules else visible_names(found))
-        if not names and (".job" in found or STEPS in found):
-            self._inputs.unfinished.append(folder)
-        names = self._choose(prefix, names)
-        self._warn_of_copies(prefix, names)
-        may_be_output = MANIFEST in names or f"/{OUTPUT_PREFIX}" in "/".join(["", *names])
-        if may_be_output and (manifest := read_manifest(folder)) is not None:
-            is_marked = MANIFEST in names or "manifest" in manifest
-            output = output or (folder if above and is_marked else "")
-            self._warn_of_spreadsheet(folder, manifest)
-            names = order_outputs(names, {MANIFEST: manifest})
-        folders = []
-        status_of: Callable[[str], _Status | None] = self._stat
-        if len(names) > _MANY_FILES:
-            from engine.kernels.small_files import status_of
-        for name in names:
-            path = prefix + name
-            if not (known := status_of(path) or self._stat(path)):
+        pending, above = [(top, status, 0)], list[tuple[int, int]]()
+        while pending:
+            folder, status, depth = pending.pop()
+            del above[depth:]
+            if (here := (status[1], status[2][2])) in above:
                 continue
-            if S_ISDIR(known[0]):
-                folders.append(path)
-            else:
-                yield path, known, output
-        for path in folders:
-            yield from self._walk(path, _stat(path), above | {here}, output)
+            above.append(here)
+            _add_inode(self._folders, *here)
+            names, has_outputs = self._names_to_read(folder, is_named and not depth)
+            prefix, folders = os.path.join(folder, ""), []
+            status_of: Callable[[str], _Status | None] = self._stat
+            if len(names) > _MANY_FILES:
+                from engine.kernels.small_files import status_of
+            for name in names:
+                path = prefix + name
+                if not (known := status_of(path) or self._stat(path)):
+                    continue
+                if S_ISDIR(known[0]):
+                    folders.append((path, known, depth + 1))
+                else:
+                    is_output = has_outputs and name.startswith(OUTPUT_PREFIX)
+                    yield path, known, folder if is_output else ""
+            pending += reversed(folders)
 
-    def _warn_of_spreadsheet(self, folder: str, manifest: dict[str, Any]) -> None:
-        if manifest.get("output", {}).get("name") == SPREADSHEET:
-            self._inputs.warn(
-                f'{folder} was written with --spreadsheet, so text such as 007 was read as ="007"; '
-                "write it with --format csv for another job."
+    def _names_to_read(self, folder: str, is_named: bool) -> tuple[list[str], bool]:
+        """Check a folder. Return the names in it that the job may read, in their order, and whether
+        it is an output of another job that may be skipped."""
+        found, prefix = self._read_folder(folder), os.path.join(folder, "")
+        if rules := self._rules_for("/".join(found)):
+            rules.check_folder(folder, found)
+        if self._is_unfinished_by_spark(folder, found):
+            from engine.mapreduce.inputs.folder_rules import unfinished_spark_output
+
+            raise unfinished_spark_output(folder)
+        names, hidden = _split_names(folder, found)
+        for name in hidden:
+            self._pass_hidden(prefix + name)
+        if not names and (JOB in found or STEPS in found):
+            self._unfinished.append(folder)
+        names = self._choose(prefix, sorted(names))
+        self._find_duplicates(prefix, names)
+        may_be_output = MANIFEST in names or f"/{OUTPUT_PREFIX}" in "/".join(["", *names])
+        if not may_be_output or (manifest := read_manifest(folder)) is None:
+            return names, False
+        names = order_outputs(names, {MANIFEST: manifest})
+        return names, _may_skip_output(folder, manifest, is_named)
+
+    def _read_folder(self, folder: str) -> list[str]:
+        """Return all names in a folder, or none if it is excluded or skipped as unreadable."""
+        if self._is_excluded(folder):
+            self._left_out += 1
+            return []
+        try:
+            return os.listdir(folder)
+        except OSError as error:
+            text = (
+                f"{folder}: cannot be listed ({error.strerror}); correct that, or leave it out "
+                "with --exclude or --skip-unreadable."
             )
+            self._skip(folder, NotFoundError(text), "a folder without access")
+            return []
 
-    def _find_editions(self, prefix: str, names: list[str]) -> None:
-        text = "/".join(names)
-        if any(mark in text for mark in EDITION_MARKS):
-            from engine.mapreduce.inputs.editions import find_editions
+    def _is_excluded(self, folder: str) -> bool:
+        return self._paths is not None and self._paths.folder(folder.rstrip("/")).is_excluded
 
-            books = find_editions(names, lambda name: _has(names, name))
-            self._editions |= {prefix + path: others for path, others in books.items()}
+    def _is_unfinished_by_spark(self, folder: str, names: list[str]) -> bool:
+        is_open = TEMPORARY in names and SUCCESS not in names
+        return is_open and not self._is_excluded(os.path.join(folder, TEMPORARY))
 
-    def _warn_of_copies(self, prefix: str, names: list[str]) -> None:
-        """Warn if the directory `prefix` seems to have the same text twice: as several editions of
-        a book, or as a file and its compressed copy, such as `a.txt` and `a.txt.gz`. `names` must
-        be sorted."""
-        self._find_editions(prefix, names)
+    # --- files that are skipped, or that repeat others ---
+
+    def _pass_hidden(self, path: str) -> None:
+        """Count a hidden file or folder as skipped, unless the user has left it out anyway."""
+        if is_marker(os.path.basename(path)):
+            return
+        if paths := self._paths:
+            path = os.path.abspath(path)
+            if self._is_excluded(path) if os.path.isdir(path) else not paths.admits(path):
+                return
+        try:
+            status = os.stat(path)
+        except OSError:
+            return  # a broken link, as Emacs uses for a lock, holds no text
+        _add_inode(self._hidden, status.st_dev, status.st_ino)
+
+    def _count_skipped(self) -> None:
+        """Record how many hidden files and outputs were passed, and not read through another
+        INPUT."""
+        inodes, folders = self._inodes, self._folders
+        hidden = sum(
+            (bits & ~inodes.get(key, 0) & ~folders.get(key, 0)).bit_count()
+            for key, bits in self._hidden.items()
+        )
+        outputs = sum(not _has_inode(inodes, *file) for file in self._outputs.values())
+        if self._remote:
+            read = self._sources.values()
+            hidden += _count_unread(self._remote.hidden, read)
+            outputs += _count_unread(self._remote.outputs, read)
+        counts = {HIDDEN_FILES: hidden, JOB_OUTPUTS: outputs}
+        self._inputs.skipped = {kind: count for kind, count in counts.items() if count}
+
+    def _find_duplicates(self, prefix: str, names: list[str]) -> None:
+        """Remember which of the sorted `names` in the directory `prefix` seem to hold the same
+        text."""
         text = "/".join(names).lower()
-        for name in names if any(suffix in text for suffix in COMPRESSED_SUFFIXES) else ():
-            if name.lower().endswith(COMPRESSED_SUFFIXES):
-                plain = name.rpartition(".")[0]
-                if _has(names, plain) and not os.path.isdir(prefix + plain):
-                    self._inputs.warn(
-                        f"{prefix}{name} may be a compressed copy of {os.path.basename(plain)}, "
-                        "and both were read; if one is enough, remove the other."
-                    )
+        if any(mark in text for mark in DUPLICATE_MARKS):
+            from engine.mapreduce.inputs.duplicates import find_duplicates
+
+            def is_read(name: str) -> bool:
+                return _has(names, name) and not os.path.isdir(prefix + name)
+
+            for kept, others in find_duplicates(names, is_read).items():
+                self._duplicates[prefix + kept] = [prefix + name for name in others]
+                self._in_duplicates.update(prefix + name for name in (kept, *others))
+
+    def _check_duplicates(self) -> None:
+        """Raise UsageError if the job would read a text twice, unless the user has named all its
+        files but one."""
+        named = set(self._inputs.named) if self._duplicates else set()
+        if texts := {
+            kept: others
+            for kept, others in self._duplicates.items()
+            if len({kept, *others} - named) > 1
+        }:
+            from engine.mapreduce.inputs.duplicates import duplicates_error
+
+            raise duplicates_error(texts)
+
+
+def _split_names(folder: str, names: list[str]) -> tuple[list[str], list[str]]:
+    """Divide the names in a folder into those that a job reads and those that it skips."""
+    if "cur" in names and "new" in names:
+        from engine.mapreduce.inputs.maildir import is_maildir, split_maildir
+
+        if is_maildir(folder):
+            return split_maildir(folder, names)
+    return split_hidden(names)
+
+
+def _may_skip_output(folder: str, manifest: dict[str, Any], is_named: bool) -> bool:
+    """Return whether the output of another job is skipped if its INPUT has other files too. If not,
+    check that it can be read."""
+    if is_named or is_partition(folder):
+        _check_manifest(folder, manifest)
+        return False
+    return True
+
+
+def _check_manifest(folder: str, manifest: dict[str, Any] | None) -> None:
+    if manifest and manifest.get("output", {}).get("name") == SPREADSHEET:
+        from engine.mapreduce.inputs.folder_rules import spreadsheet_output
+
+        raise spreadsheet_output(folder)
+
+
+def _add_inode(bits: dict[int, int], device: int, inode: int) -> None:
+    key = device << 64 | inode >> 6
+    bits[key] = bits.get(key, 0) | 1 << (inode & 63)
+
+
+def _has_inode(bits: dict[int, int], device: int, inode: int) -> bool:
+    return bool(bits.get(device << 64 | inode >> 6, 0) >> (inode & 63) & 1)
+
+
+def _count_unread(passed: set[str], read: Iterable[str]) -> int:
+    """Return how many of the `passed` URLs are neither among the files that are `read` nor their
+    folders."""
+    return len(passed.difference(*((url, url.rpartition("/")[0]) for url in read if passed)))
 
 
 def _has(names: list[str], name: str) -> bool:
@@ -463,26 +635,6 @@ def _given_twice(path: str, first: str) -> UsageError:
     return UsageError(f"{path} is given twice{also}; name it once.")
 
 
-def _path_of_file_url(name: str) -> str:
-    if not name.startswith("file://"):
-        return name
-    from urllib.parse import unquote
-
-    return unquote(name.removeprefix("file://").removeprefix("localhost"))
-
-
-def _match_pattern(pattern: str) -> list[str]:
-    """Return the sorted paths that match a glob pattern. Leading components that are existing
-    folders are taken literally, even if their names have brackets or other wildcards."""
-    import glob
-
-    root, rest = "", pattern
-    while os.sep in rest and os.path.isdir(folder := root + rest[: rest.index(os.sep) + 1]):
-        root, rest = folder, pattern.removeprefix(folder)
-    matches = glob.glob(rest, root_dir=root or None, recursive=True)
-    return sorted(root + match for match in matches if not is_hidden_match(match, rest))
-
-
 def _read_manifests(paths: list[str]) -> dict[str, dict[str, Any]]:
     """Read the manifest of each folder in which one of `paths` is named like a job's output file.
     Return the manifests by their own paths."""
@@ -496,19 +648,21 @@ def check_outside_output(inputs: InputList, out: str, url: str = "") -> None:
     """Raise UsageError if an input lies inside the output directory `out`. The job's own work files
     there, such as those of earlier steps, are allowed.
 
-    This also adds a warning for each input folder that is the unfinished output of another job.
-    `url` is this job's remote output folder, if workers write there directly.
+    Another job's unfinished output among the inputs raises UsageError too. `url` is this job's
+    remote output folder, if workers write there directly.
     """
     inodes = set()
     for folder, folders, names in os.walk(out):
         if folder == out:
-            folders[:] = set(folders) - {STEPS, ".job"}
+            folders[:] = set(folders) - {STEPS, JOB}
         inodes |= {os.lstat(os.path.join(folder, name)).st_ino for name in names}
     inside = os.path.realpath(out) + os.sep
     for folder in inputs.unfinished:
         is_own = is_url(url) and f"{url}/".startswith(f"{folder}/")
         if not is_own and not inside.startswith(os.path.realpath(folder) + os.sep):
-            inputs.warn(f"{folder} was left out: it is the output of a job that has not finished.")
+            from engine.mapreduce.inputs.folder_rules import describe_unfinished
+
+            raise UsageError(describe_unfinished(folder))
     for path, identity, _, _ in inputs if inodes else ():
         if identity[2] in inodes and is_local(path) and os.path.realpath(path).startswith(inside):
             raise inside_output(path, out)

@@ -139,10 +139,8 @@ class PathFilter:
         arguments, and the folders of a pipeline's steps."""
         partial, found = self._advance(above, name)
         is_named = not above.is_inside and path in self._roots
-        if above.is_inside:
-            found = [one for one in found if one.names_folders or one.excludes]
-        else:
-            found = [one for one in found if one.names_folders and is_named]
+        may_match = above.is_inside or is_named
+        found = [one for one in found if may_match and (one.names_folders or one.excludes)]
         is_root = is_named or (not above.is_inside and f"{path}/" in self._roots)
         if not above.is_inside and not is_root:  # or `a/**` would match all below a distant `a`
             partial = frozenset(filter(self._may_begin_above, partial))

@@ -97,7 +97,7 @@ def _spool(entry: InputFile, job: Job, folder: str, planned: bool, resume: bool)
         os.makedirs(folder, mode=0o700, exist_ok=True)
         try:
             with _SpoolFile(path + _INCOMPLETE, DiskReserve(folder, entry.path, "--out")) as file:
-                warning = _write_stream(entry, job, file, resume)
+                _write_stream(entry, job, file, resume)
                 file.flush()
                 sync_file(file.fileno())
         except OSError as error:
@@ -123,19 +123,18 @@ def _file_name(entry: InputFile, job: Job) -> str:
     return digest + format_suffix(path)[:20]
 
 
-def _write_stream(entry: InputFile, job: Job, file: IO[bytes], resume: bool) -> str:
-    """Copy the data of standard input, a store or a URL to `file`. Return a warning, or ""."""
+def _write_stream(entry: InputFile, job: Job, file: IO[bytes], resume: bool) -> None:
+    """Copy the data of standard input, a store or a URL to `file`."""
     if entry.path == STDIN:
         _copy_stdin(file)
         if resume and not file.tell():
             raise UsageError(_EMPTY_STDIN)
     elif is_store_url(entry.path):
-        return _copy_store(entry, job, file)
+        _copy_store(entry, job, file)
     else:
         from engine.mapreduce.inputs.remote.remote_files import download
 
-        return download(entry.source, file)
-    return ""
+        download(entry.source, file)
 
 
 def check_stdin_has_data() -> None:
@@ -161,7 +160,7 @@ def _copy_stdin(file: IO[bytes]) -> None:
             break  # a terminal reports its end only once
 
 
-def _copy_store(entry: InputFile, job: Job, file: IO[bytes]) -> str:
+def _copy_store(entry: InputFile, job: Job, file: IO[bytes]) -> None:
     if job.records not in ("pairs", "auto", "lines") and job.native != "words":
         raise UsageError(
             f'{entry.path} cannot be read with records = "{job.records}"; '
@@ -170,9 +169,4 @@ def _copy_store(entry: InputFile, job: Job, file: IO[bytes]) -> str:
     from engine.mapreduce.inputs.store_source import save_keys
 
     url, folder = parse_store_url(entry.source), os.path.dirname(file.name)
-    if not save_keys(url, file, folder, as_pairs=job.records in ("pairs", "auto")):
-        return (
-            f"{entry.path} changed faster than it could be read, so its keys are not all of one "
-            "revision; run the job again when fewer of them are written."
-        )
-    return "" if file.tell() else f"{entry.path} has no keys; check the prefix."
+    save_keys(url, file, folder, as_pairs=job.records in ("pairs", "auto"))

@@ -37,9 +37,9 @@ the store has already discarded the events of the writes that happened during th
 TIMEOUT_SECONDS = 30.0
 
 
-def save_keys(url: StoreUrl, file: IO[bytes], folder: str, *, as_pairs: bool) -> bool:
+def save_keys(url: StoreUrl, file: IO[bytes], folder: str, *, as_pairs: bool) -> None:
     """Write the keys and values under a store URL to `file`, in key order, as encoded pairs or as
-    lines. Return whether they are a consistent snapshot of one revision.
+    lines. Raises JobFailed if they cannot be read as they were at one revision.
 
     A temporary file of the same size is created in `folder`.
     """
@@ -50,10 +50,14 @@ def save_keys(url: StoreUrl, file: IO[bytes], folder: str, *, as_pairs: bool) ->
                 changes = _Scan(store, url.prefix, rows).replay_changes()
                 if changes is not None:
                     break
-            file.writelines(encode(*row) + b"\n" for row in _merge(rows, changes or {}))
+            else:
+                raise JobFailed(
+                    f"{url} changes faster than its keys can be read at one revision; run the job "
+                    "when fewer of them are written, or on a store restored from a backup."
+                )
+            file.writelines(encode(*row) + b"\n" for row in _merge(rows, changes))
     except OutcomeUnknown as error:
         raise ConnectionFailed(f"{url}: the store does not answer; is it up?") from error
-    return changes is not None
 
 
 def _pair(found: KeyValue | Event) -> tuple[bytes, bytes]:

@@ -104,7 +104,7 @@ def test_worker_shows_progress_while_it_reads_the_directory_of_a_large_zip_file(
         archives.ZipArchive, "_read_directory", lambda self: has_beaten.wait() and read(self)
     )
     archive = archives.ZipArchive("a", io.BytesIO(zip_of(MEMBERS)), has_beaten.set)
-    assert len(archive.choose(None, None)) == 3
+    assert len(archive.choose(None, None)[0]) == 3
 
 
 def test_archive_can_be_the_left_input_of_a_join():

@@ -254,13 +254,14 @@ def test_backslashes_separate_the_folders_of_a_zip_file():
     assert documents("a.zip") == [("p/a.txt", "one"), ("p/b.txt", "one")]
 
 
-def test_data_after_the_end_of_a_tar_file_is_ignored_and_a_lot_of_it_is_named():
+def test_data_after_the_end_of_a_tar_file_is_ignored_and_a_lot_of_it_is_refused():
     data = tar_of(UPDATED[1:])
     result = run_inline("wordcount", write("a.tar", data[:8000] + b"left over" + data[8009:]))
     assert (dict(result), result.summary.warnings) == (FINAL, ())
-    result = run_inline("wordcount", write("b.tgz", compress(data + b"x" * 20_000, "gz")))
-    assert dict(result) == FINAL
-    assert "b.tgz: 20,000 bytes after the end" in result.summary.warnings[0]
+    write("b.tgz", compress(data + b"x" * 20_000, "gz"))
+    with pytest.raises(UsageError, match=r"has 20,000 bytes after the end.*--skip-unreadable"):
+        counts("b.tgz")
+    assert dict(run("wordcount", "b.tgz", skip_unreadable=True)) == FINAL
     with pytest.raises(JobFailed, match="damaged"):
         counts(write("c.tgz", Path("b.tgz").read_bytes()[:-3]))
 
@@ -361,37 +362,3 @@ def test_whole_files_with_the_names_of_parts_are_read():
     for name in ("xaa", "xab", "a.txt.001", "a.tar.gz.asc", "a.tar.gz.md5"):
         write(f"in/{name}", "other\n")
     assert counts("in") == {"other": 8}
-
-
-# --- editions ------------------------------------------------------------------------------------
-
-
-def warnings_of(form: str, names: str, **arguments) -> tuple[str, ...]:
-    members = [(name, b"one\n") for name in ["first.txt", *names.split()]]
-    paths = [write(f"in/{name}", data) for name, data in members]
-    given = {"folder": ["in"], "pattern": ["in/**/*.txt"], "files": paths}.get(form)
-    given = given or [write(f"in.{form}", {"tar": tar_of, "zip": zip_of}[form](members))]
-    return run("wordcount", given, **arguments).summary.warnings
-
-
-FORMS = ["folder", "pattern", "files", "tar", "zip"]
-
-
-@pytest.mark.parametrize("form", FORMS)
-def test_editions_of_a_book_give_one_warning_whose_advice_helps(form):
-    names = "9/98.txt 9/98-0.txt 9/98-8.txt 9/97-0.txt"
-    (warning,) = warnings_of(form, names)
-    assert "9/98-0.txt and 98-8.txt and 98.txt seem to be editions of one book" in warning
-    assert warning.endswith("add --exclude 98-8.txt --exclude 98.txt.")
-    assert warnings_of(form, names, exclude=["98-8.txt", "98.txt"]) == ()
-    names += " 99.txt 99-8.txt"
-    (warning,) = warnings_of(form, names)
-    assert "as with 1 more" in warning
-    assert "--exclude '*-[08].txt'" in warning
-    assert warnings_of(form, names, exclude="*-[08].txt") == ()
-
-
-@pytest.mark.parametrize("form", FORMS)
-def test_numbered_files_are_no_editions(form):
-    names = "2020.txt 2020-7.txt 2020-8.txt part.txt part-0.txt 5.txt 5-0.txt 5-1.txt a/7.txt"
-    assert warnings_of(form, f"{names} b/7-0.txt") == ()

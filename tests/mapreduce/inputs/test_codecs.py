@@ -19,6 +19,7 @@ from mapreduce.input_jobs import records
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.client import Request, run
+from engine.mapreduce.inputs.listing import find_inputs
 
 ROSES = [f"a rose is a rose {number}" for number in range(3)]
 TEXT = "".join(f"{line}\n" for line in ROSES).encode()
@@ -199,12 +200,16 @@ def test_parquet_with_the_suffix_of_its_codec_is_read():
 
 
 @pytest.mark.parametrize("name", ["a.log.gz", "a.tar", "a.zip", "a.tar.zst"])
-def test_file_of_no_bytes_is_empty_with_a_warning(name):
+def test_file_of_no_bytes_is_refused(name):
     write(f"in/{name}", b"")
     write("in/b.txt", TEXT)
     for source in ("in", shutil.make_archive("in", "tar", "in")):
-        assert records(source) == ROSES
-        assert f"{name}: it has 0 bytes" in run_inline("wordcount", source).summary.warnings[0]
+        with pytest.raises(UsageError, match=f"{name} has 0 bytes.*--skip-unreadable"):
+            records(source)
+        result = run_inline("wordcount", source, skip_unreadable=True)
+        assert f"{name} (0 bytes)" in result.summary.warnings[0]
+    with pytest.raises(UsageError, match="has 0 bytes"):
+        find_inputs(["in"])
 
 
 @pytest.mark.parametrize(("module", "name"), [("bz2", "a.bz2"), ("lzma", "a.xz"), ("gzip", "a.gz")])

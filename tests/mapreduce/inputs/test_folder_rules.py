@@ -8,8 +8,10 @@ from mapreduce.corpora import write
 from mapreduce.input_jobs import leave_killed_job, records, request
 
 from engine.errors import NotFoundError, UsageError
+from engine.mapreduce import library
 from engine.mapreduce.client import run
 from engine.mapreduce.inputs.folder_rules import FolderRules
+from engine.mapreduce.inputs.input_files import Selection
 from engine.mapreduce.inputs.listing import find_inputs
 
 UUID = "0b5c1d2e-3f40-4a6b-8c7d-9e0f1a2b3c4d"
@@ -51,12 +53,10 @@ def test_table_is_refused_however_it_is_named(kind):
 
 
 @pytest.mark.parametrize("kind", TABLES)
-def test_one_named_file_of_a_table_is_read_with_a_warning(kind):
+def test_one_named_file_of_a_table_is_read(kind):
     make("t", *TABLES[kind])
     inputs = find_inputs([f"t/{TABLES[kind][0]}"])
-    (warning,) = inputs.warnings()
-    assert len(inputs) == 1
-    assert f"{kind} table" in warning
+    assert (len(inputs), inputs.warnings()) == (1, [])
 
 
 def test_advice_for_iceberg_names_the_last_version():
@@ -87,7 +87,7 @@ def test_names_that_only_resemble_a_table_are_read():
 def test_hudi_table_is_found_if_an_index_page_hides_its_metadata():
     pages = {"https://host/t/.hoodie": ["hoodie.properties"]}
     rules = FolderRules(lambda folder: pages.get(folder, []))
-    assert rules.check_folder("https://host/t/", ["2026"]) == ["2026"]
+    rules.check_folder("https://host/t/", ["2026"])
     with pytest.raises(UsageError, match="https://host/t is a Hudi table"):
         rules.check_folder("https://host/t/2026/", [HUDI_FILE])
 
@@ -101,19 +101,19 @@ def test_partitions_cost_no_further_listings():
     assert len(listed) == 6
 
 
-def test_partition_that_begins_with_an_underscore_is_not_hidden():
-    make("in", "_day=1/a.txt", "_day=1/_SUCCESS", "_temporary/b.txt", ".day=1/c.txt")
-    make("in", "_day=1_$folder$", "day=2_$folder$")
-    assert found("in") == found("in/*") == found("in/**/*.txt") == ["a.txt"]
-    assert records(shutil.make_archive("in", "tar", "in")) == ["a.txt"]
+@pytest.mark.parametrize("name", ["in", "in/*", "in/*/*.txt", "in.tar", "in.zip"])
+def test_unfinished_output_of_spark_is_refused_unless_its_work_is_excluded(name):
+    def read(**arguments):
+        for form in ("tar", "zip"):
+            shutil.make_archive("in", form, "in")
+        return dict(library.run("wordcount", name, **arguments))
 
-
-def test_unfinished_output_of_spark_is_named():
-    make("in", "part-0.txt", "_temporary/0/part-1.txt")
-    (warning,) = find_inputs(["in"]).warnings()
-    assert "/in has _temporary and no _SUCCESS" in warning
-    make("in", "_SUCCESS")
-    assert not find_inputs(["in"]).warnings()
+    make("in/t", "part.txt", "_temporary/0/draft.txt")
+    with pytest.raises(UsageError, match=r"/t has _temporary and no _SUCCESS.*--exclude _temp"):
+        read()
+    assert read(exclude="_temporary") == read(exclude="_*") == {"part": 1, "txt": 1}
+    make("in/t", "_SUCCESS")
+    assert read() == {"part": 1, "txt": 1}
 
 
 def test_unfinished_upload_is_refused():
@@ -138,10 +138,11 @@ def test_output_of_a_killed_job_is_refused_until_it_is_published():
     assert len(find_inputs(["out"])) == 1
 
 
-def test_unfinished_output_among_other_files_is_named_unless_it_is_the_jobs_own():
-    make(".", "a.txt")
-    assert not run(request(".")).warnings
-    shutil.rmtree("out")
-    make("other", ".job/journal")
-    (warning,) = run(request(".")).warnings
-    assert "/other was left out" in warning
+def test_unfinished_output_is_skipped_among_files_and_refused_among_outputs():
+    make("in", "a.txt", "other/.job/journal")
+    assert not run(request("in")._replace(out="runs/1")).warnings
+    assert not run(request("runs")._replace(out="runs/2")).warnings
+    make("runs/3", ".job/journal")
+    with pytest.raises(UsageError, match=r"/3 is the output of a job that has not.*--exclude"):
+        run(request("runs"))
+    assert len(find_inputs(["runs"], Selection(exclude=("3",)))) == 2

@@ -103,17 +103,21 @@ def test_query_of_a_pattern_is_sent_with_each_request(jobs, web):
 @pytest.mark.parametrize(
     ("reply", "text"),
     [
-        (page("b.log?signature=secret"), "links with a query were left out, such as b.log."),
+        (page("b.log?signature=secret"), "it links to b.log only with a query;"),
         (page("b.log", "?page=2"), "it has further pages"),
         (page("b.log", more="<link rel=next href=2>"), "it has further pages"),
         (page("/", ETag="1"), "it has no links to files"),
         (page("b.log", more="<", **NO_LENGTH), "it has neither a length nor </html>"),
     ],
 )
-def test_page_that_may_hide_files_is_a_warning(jobs, web, reply, text):
+def test_page_that_may_hide_files_is_refused(jobs, web, reply, text):
     serve(web, {"/d/": page("a.log", "s/"), "/d/s/": reply})
-    (warning,) = jobs.collect(f"{web.url}/d/").warnings
-    assert f"{web.url}/d/s/ may not give all files: {text}" in warning
+    error = jobs.collect(f"{web.url}/d/").error
+    assert f"{web.url}/d/s/ may not give all files, since {text}" in error
+    found = jobs.collect(f"{web.url}/d/", options=(("input-skip-unreadable", "yes"),))
+    assert ("a.log", "line") in found.value
+    assert f"{web.url}/d/s/" in found.warnings[0]
+    assert jobs.collect(f"{web.url}/d/", options=(("input-exclude", "s"),)).error == ""
 
 
 @pytest.mark.parametrize(
@@ -187,22 +191,29 @@ def test_page_without_a_length_is_whole_if_it_has_its_last_tag(jobs, web):
 
 
 @pytest.mark.parametrize(
-    ("path", "kind", "advice"),
-    [
-        ("d/", "application/json", "name its files"),
-        ("d", "text/xml", "name its files"),
-        ("", "application/json", "name its files"),
-        ("d/?C=M;O=A", "text/html", "put * after its slash"),
-        ("d/", "text/csv", ""),
-    ],
+    ("path", "kind"),
+    [("d/", "application/json"), ("d", "text/xml"), ("d/?C=M;O=A", "text/html"), ("", "text/csv")],
 )
-def test_index_that_is_read_as_a_file_is_a_warning(jobs, web, path, kind, advice):
+def test_reply_that_is_no_index_page_is_read_as_a_file(jobs, web, path, kind):
     index = Answer(b"[]", 200, {"Content-Type": kind, "ETag": "1"})
     serve(web, {"/": page("d"), "/d": Answer(b"", 301, {"Location": "/d/"}), "/d/": index})
     found = jobs.collect(f"{web.url}/{path}")
-    assert [line for _, line in found.value] == ["[]"]
-    expected = [f"to read that folder, {advice}."] if advice else []
-    assert [warning.partition("; ")[2] for warning in found.warnings] == expected
+    assert ([line for _, line in found.value], found.warnings) == (["[]"], [])
+
+
+def test_link_to_a_folder_whose_index_is_json_is_refused(jobs, web):
+    index = Answer(b"[]", 200, {"Content-Type": "application/json", "ETag": "1"})
+    serve(web, {"/": page("d"), "/d": Answer(b"", 301, {"Location": "/d/"}), "/d/": index})
+    assert "/d/ has no index page in HTML; name its files" in jobs.collect(f"{web.url}/").error
+
+
+def test_only_the_messages_of_a_maildir_are_read(jobs, web):
+    boxes = ("cur/", "new/", "tmp/")
+    pages = {"/d/": page(".Sent/", ".git/", "index.log", *boxes), "/d/.git/": page("a.log")}
+    pages |= {"/d/.Sent/": page(*boxes)}
+    pages |= {f"/d/{folder}{box}": page("a.log") for folder in ("", ".Sent/") for box in boxes}
+    serve(web, pages)
+    assert names(jobs, web) == [".Sent/cur/a.log", ".Sent/new/a.log", "cur/a.log", "new/a.log"]
 
 
 @pytest.mark.parametrize("login", ["/login", "/login/"])
@@ -232,7 +243,7 @@ def test_error_names_the_target_of_a_redirect(jobs, web):
 def test_named_files_of_a_table_are_treated_as_on_disk(jobs, web):
     serve(web, {"/d/_delta_log/": page(f"{0:020}.json")})
     urls = [f"{web.url}/d/part-0000{number}-{UUID}-c000.snappy.parquet" for number in (0, 1)]
-    assert "read as a plain file, but" in jobs.call("paths", urls[0]).warnings[0]
+    assert jobs.call("paths", urls[0]).value == urls[:1]
     assert jobs.call("paths", *urls).error.startswith(f"{web.url}/d is a Delta table")
 
 

@@ -89,10 +89,10 @@ def test_cut_body_of_an_optional_codec_is_never_used(jobs, web, encoding, codec)
     assert_whole(jobs.collect(f"{web.url}/a"))
 
 
-def test_body_whose_end_cannot_be_checked_is_a_warning(jobs, web):
+def test_body_whose_end_cannot_be_checked_is_read(jobs, web):
     web.answer = lambda _: Answer(b"a\n", 200, NO_LENGTH)
     found = jobs.collect(f"{web.url}/a")
-    assert (found.value, "without a length" in found.warnings[0]) == ([("a", "a")], True)
+    assert (found.value, found.warnings) == ([("a", "a")], [])
 
 
 def test_body_that_is_longer_than_head_said_is_not_cut(jobs, web):

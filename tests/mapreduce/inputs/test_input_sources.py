@@ -41,12 +41,13 @@ def test_examples_of_the_page_print_what_it_shows(capsys):
 
 
 def test_patterns_match_sorted_files_that_are_not_hidden():
-    create("in/b.txt", "in/a/c.txt", "in/a/d.csv", "in/_tmp/e.txt", "in/.f.txt", "in/g.txt~")
+    create("in/b.txt", "in/a/c.txt", "in/a/d.csv", "in/_temporary/e.txt", "in/.f.txt", "in/g.txt~")
+    create("in/_SUCCESS")
     assert given("in/*.txt") == ["in/b.txt"]
     assert given("**/*.txt") == ["in/a/c.txt", "in/b.txt"]
     assert given("in/**") == given("in/*") == ["in/a/c.txt", "in/a/d.csv", "in/b.txt"]
     assert given("in/[b-z].tx?", "in/**/*.txt") == ["in/b.txt", "in/a/c.txt"]
-    assert given("in/_t*/*", "in/.*") == ["in/_tmp/e.txt", "in/.f.txt"]
+    assert given("i?/_temporary/*", "in/.*") == ["in/_temporary/e.txt", "in/.f.txt"]
     assert given(f"{Path.cwd()}/i?/b.*") == [f"{Path.cwd()}/in/b.txt"]
     with pytest.raises(NotFoundError, match=r"in/\*.pdf: no file matches"):
         given("in/*.pdf")

@@ -157,7 +157,7 @@ def test_files_folders_and_patterns_are_read_over_http(web):
             "d/b c.jsonl": b"1\n",
             "d/e/empty": b"",
             "d/e/flaky": b"whole\n",
-            "d/_hidden": b"no\n",
+            "d/.hidden": b"no\n",
             "p/1/a.txt": b"one\n",
             "p/1/a.log": b"no\n",
             "p/2/3/b.txt": b"two\n",

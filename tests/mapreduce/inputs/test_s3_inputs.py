@@ -105,7 +105,7 @@ def test_slash_chooses_between_an_object_and_a_folder_of_one_name(jobs, bucket):
     assert documents(jobs, "s3://b/in/") == documents(jobs, "s3://b/in/*") == ["a", "b"]
     found = jobs.collect("s3://b/in")
     assert found.value == [("in", "object")]
-    assert found.warnings == ["s3://b/in was read as a file; add a slash to read the folder."]
+    assert found.warnings == []
     assert documents(jobs, "s3://b/empty") == []
     assert jobs.collect("s3://b/empty/").error == "s3://b/empty/: no files in it to read."
     assert jobs.collect("s3://b/none/").error == "s3://b/none/: not found; check the URL."
@@ -118,14 +118,14 @@ def test_missing_bucket_is_named(jobs, bucket, path):
 
 
 @pytest.mark.parametrize("work", [".job/1f/archive", ".steps/1/mr-out-0"])
-def test_unfinished_output_of_a_job_on_spark_is_named(jobs, bucket, work):
+def test_unfinished_output_of_a_job_on_spark_is_refused_unless_there_are_other_files(
+    jobs, bucket, work
+):
     bucket |= {f"in/killed/{work}": b"a\n", "in/done/b": b"b\n"}
     for url in ("in/killed", "in/killed/*", "in/k*/mr-out-*"):
         assert jobs.collect(f"s3://b/{url}").error.startswith("s3://b/in/killed is the output of")
     for url in ("in", "in/*", "in/*/*"):
-        (warning,) = jobs.collect(f"s3://b/{url}").warnings
-        assert warning.startswith("s3://b/in/killed was left out")
-    assert jobs.collect("s3://b/in/d*").warnings == []
+        assert documents(jobs, f"s3://b/{url}") == ["b"]
 
 
 def test_keys_may_have_any_character(jobs, bucket):
@@ -191,7 +191,7 @@ def test_tables_and_their_partitions_are_refused(jobs, bucket, marker, what):
     bucket |= {f"t/{marker}": b"{}", "t/day=1/a.parquet": b"PAR1"}
     for url in ("", "t", "t/day=1/", "t/*/*.parquet"):
         assert jobs.call("paths", f"s3://b/{url}").error.startswith(f"s3://b/t is {what}"), url
-    assert what in jobs.call("paths", "s3://b/t/day=1/a.parquet").warnings[0]
+    assert len(jobs.call("paths", "s3://b/t/day=1/a.parquet").value) == 1
     bucket["t/day=2/a.parquet"] = b"PAR1"
     assert what in jobs.call("paths", "s3://b/t/day=1/a.parquet", "s3://b/t/day=2/a.parquet").error
 
@@ -215,7 +215,7 @@ def test_object_that_is_replaced_after_the_listing_fails_the_job(jobs, bucket, m
 
 
 @pytest.mark.parametrize(
-    "url", ["s3://b/in", "s3a://b/in/sub", "s3://b/i*/*/mr-*", "s3://b/in/sub/mr-out-0.pairs"]
+    "url", ["s3a://b/in/sub", "s3://b/i*/*/mr-*", "s3://b/in/sub/mr-out-0.pairs"]
 )
 def test_job_never_reads_the_output_that_it_replaces(jobs, bucket, url):
     bucket["in/a.txt"] = b"a\n"
@@ -225,7 +225,7 @@ def test_job_never_reads_the_output_that_it_replaces(jobs, bucket, url):
         error = jobs.collect(url, out=out, scratch="scratch").error
         assert f"/in/sub/mr-out-0.pairs is inside --out {out.rstrip('/')}:" in error
     assert bucket == before
-    assert jobs.collect("s3://b/in/*.txt", out="s3://b/in/sub", scratch="scratch").error == ""
+    assert jobs.collect("s3://b/in", out="s3://b/in/sub", scratch="scratch").error == ""
 
 
 def test_object_is_read_once_under_both_schemes(jobs, bucket):
@@ -234,11 +234,23 @@ def test_object_is_read_once_under_both_schemes(jobs, bucket):
     assert "is given twice" in jobs.collect("s3://b/in/a", "s3a://b/in/a").error
 
 
-def test_files_that_may_be_in_a_folder_by_mistake_are_warnings(jobs, bucket):
+def test_output_among_other_files_is_skipped_and_a_copy_is_refused(jobs, bucket):
     assert upload(jobs, "s3://b/in/sub") == ""
-    assert jobs.call("paths", "s3://b/in").warnings == []
-    bucket |= {"in/a.txt": b"a\n", "in/a.txt.gz": b"a\n"}
-    output, copy = jobs.call("paths", "s3://b/in").warnings
-    assert output.startswith("s3://b/in/sub is the output of another job")
-    assert copy.startswith("s3://b/in/a.txt.gz may be a compressed copy of a.txt,")
-    assert jobs.call("paths", "s3://b/in/*").warnings == [copy]
+    assert jobs.call("paths", "s3://b/in").value == ["s3://b/in/sub/mr-out-0.pairs"]
+    bucket["in/a.txt"] = b"a\n"
+    for url in ("s3://b/in", "s3://b/in/*"):
+        assert jobs.call("paths", url).value == ["s3://b/in/a.txt"]
+    bucket["in/a.txt.gz"] = b"a\n"
+    assert "a.txt and a.txt.gz seem to hold the same" in jobs.call("paths", "s3://b/in").error
+    assert len(jobs.call("paths", "s3://b/in", "s3://b/in/a.txt.gz").value) == 2
+
+
+@pytest.mark.parametrize("url", ["s3://b/in", "s3://b/in/*", "s3://b/in/**/*"])
+def test_skipped_objects_are_counted_as_in_a_folder(jobs, bucket, url):
+    read = ["_a/_b.txt", "m/.Sent/cur/1700000000.a:2,S", "m/new/1700000000.M1P2.a"]
+    hidden = [".git/a", ".git/b", "a.txt~", "m/dovecot-uidlist", "_SUCCESS"]
+    bucket |= {f"in/{name}": b"a\n" for name in (*read, *hidden)}
+    assert jobs.call("paths", url).value == [f"s3://b/in/{name}" for name in read]
+    assert jobs.call("skipped", url).value == {"hidden": 3}
+    bucket["in/_a/_temporary/0/c.txt"] = b"a\n"
+    assert "/_a has _temporary and no _SUCCESS" in jobs.call("paths", url).error

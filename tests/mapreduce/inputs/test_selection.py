@@ -56,7 +56,7 @@ def papers(request) -> str:
         ("./docs/**/*.txt", "", "cd"),
         ("docs/**", "", "cdf"),
         ("", "old", "abcef"),
-        ("", "p* dr*", "abcdf"),
+        ("", "dr*", "abcdf"),
         ("", "a.txt/ x/docs", "abcde"),
         ("*.txt", "docs/", "ae"),
     ],

@@ -21,18 +21,18 @@ from engine.mapreduce.inputs.input_files import (
     InputFile,
     check_unchanged,
     file_identity,
-    visible_names,
+    split_hidden,
 )
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.listing import find_inputs
 from engine.mapreduce.job import NATIVE_SPLIT_BYTES
 from engine.mapreduce.messages import Split
-from engine.mapreduce.outputs.output_committer import FORMAT, OutputDirectory, read_manifest
+from engine.mapreduce.outputs.output_committer import OutputDirectory, read_manifest
 from engine.mapreduce.planner import make_plan
 
 
 def test_directories_are_sorted_and_hidden_files_left_out(tmp_path):
-    hidden = (".hidden", "_SOURCE.json", ".git/d.txt", "a.txt~", "~$a.txt", "Desktop.ini")
+    hidden = (".hidden", "_source.json", ".git/d.txt", "a.txt~", "~$a.txt", "Desktop.ini")
     for name in ("b.txt", "a.txt", "deep/c.txt", *hidden):
         write(name, name)
     found = find_inputs([str(tmp_path)])
@@ -66,32 +66,6 @@ def test_errors_name_the_file(tmp_path):
     for inputs, error, text in cases:
         with pytest.raises(error, match=text):
             find_inputs(inputs)
-
-
-def input_warnings(*inputs):
-    return find_inputs(map(str, inputs)).warnings()
-
-
-def test_a_compressed_copy_beside_its_text_is_named(tmp_path):
-    for name in ("a.txt", "a.txt.gz", "b.txt.gz"):
-        (tmp_path / name).write_text(name)
-    (found,) = input_warnings(tmp_path)
-    assert found.startswith(f"{tmp_path}/a.txt.gz may be a compressed copy of a.txt")
-    assert not input_warnings(tmp_path / "a.txt", tmp_path / "a.txt.gz")
-
-
-def test_the_output_of_a_job_among_other_files_is_named(tmp_path):
-    (tmp_path / "a.txt").write_text("a")
-    out, runs = tmp_path / "out", tmp_path / "runs"
-    for folder in (out, runs / "1"):
-        folder.mkdir(parents=True)
-        (folder / "mr-out-0").write_text("b 2")
-        (folder / "manifest.json").write_text(json.dumps({"format": FORMAT}))
-    assert [found.split(" is the output")[0] for found in input_warnings(tmp_path)] == [
-        str(out),
-        str(runs / "1"),
-    ]
-    assert not input_warnings(tmp_path / "a.txt", out, runs)
 
 
 def make_splits(sizes, workers, cut=lambda entry, step: splits.even_ends(entry.size, step)):
@@ -206,6 +180,6 @@ def test_foreign_manifest_json_is_an_input(tmp_path):
     assert [entry.size for entry in find_inputs([str(tmp_path)])] == [200_000]
 
 
-@pytest.mark.parametrize("hidden", [".a", "_a", "~$a", "a~", "Thumbs.db", "desktop.ini"])
+@pytest.mark.parametrize("hidden", [".a", "_SUCCESS", "~$a", "a~", "Thumbs.db", "desktop.ini"])
 def test_one_hidden_name_is_found_among_others(hidden):
-    assert visible_names([hidden, "b_.c"]) == visible_names(["b_.c", hidden]) == ["b_.c"]
+    assert split_hidden([hidden, "_b"]) == split_hidden(["_b", hidden]) == (["_b"], [hidden])

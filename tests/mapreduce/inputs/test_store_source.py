@@ -11,7 +11,7 @@ from mapreduce.input_jobs import collected, leave_killed_job, records, request
 from shards.running_store import sharded_store
 from support import WATCHDOG, ci_or_full, engine
 
-from engine.errors import ConnectionFailed, UsageError
+from engine.errors import ConnectionFailed, JobFailed, UsageError
 from engine.kv import commands
 from engine.kv.client import Store
 from engine.mapreduce import Job
@@ -66,7 +66,7 @@ def test_keys_are_pairs_or_lines_of_the_first_start(store):
     assert Path("out/mr-out-0").read_text() == "'é\\nx' a/1\nb'\\xff' a/2\n"
     assert records(url, records="lines") == ["a/1 é x", "a/2 \ufffd"]
     assert run(Request("wordcount", ("kv://store",), "words", on="inline")).words == 6
-    assert "has no keys" in run(request("kv://store?prefix=c")).warnings[0]
+    assert records("kv://store?prefix=c") == []
     with pytest.raises(UsageError, match='the keys of a store are "pairs" or "lines"'):
         records(url, records="csv")
 
@@ -120,7 +120,8 @@ def test_keys_are_of_one_revision_while_transactions_change_them(store, monkeypa
             assert {key: value for key, value in found if group in key} in moments[group], seed
 
     compact = True
-    assert "not all of one revision" in run(request("kv://store?prefix=k")).warnings[0]
+    with pytest.raises(JobFailed, match="changes faster than its keys can be read at one revision"):
+        run(request("kv://store?prefix=k"))
 
 
 def test_store_that_is_down_is_named(tmp_path, monkeypatch):

@@ -85,8 +85,9 @@ def test_output_is_an_input_in_the_order_of_its_files(where):
         assert not run(Concatenate, "", inputs=(name,), force=True).warnings
         assert list(read_output("out")) == [f"all {letters}"]
     Path("data/other.txt").write_text("more\n")
-    (warning,) = run(Concatenate, "", inputs=("data",), force=True).warnings
-    assert "sorted is the output of another job" in warning
+    summary = run(Concatenate, "", inputs=("data",), force=True)
+    assert list(read_output("out")) == ["all more"]
+    assert summary.notes["documents"]["job output"]["skipped"] == 1
 
 
 @moved

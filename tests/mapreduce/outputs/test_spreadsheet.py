@@ -125,9 +125,9 @@ def test_small_word_count_as_the_input_of_another_job():
         support.engine("mr", "run", "wordcount", "in.txt", "--out", "a", "--spreadsheet").code == 0
     )
     assert Path("a/mr-out-0.csv").read_bytes().startswith(b"\xef\xbb\xbfkey,value\n")
-    for name in ("a", "a/*.csv"):
-        (warning,) = run("wordcount", "", inputs=(name,), force=True).warnings
-        assert "was written with --spreadsheet" in warning
+    for name in ("a", "a/*.csv", "a/mr-out-0.csv", shutil.make_archive("a", "tar", "a")):
+        with pytest.raises(UsageError, match=r"was written with --spreadsheet.*--format csv"):
+            run("wordcount", "", inputs=(name,), force=True)
 
 
 @pytest.mark.parametrize(("form", "out"), [("jsonl", "out"), ("", "kv://127.0.0.1:1?prefix=a/")])

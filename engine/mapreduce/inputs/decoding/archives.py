@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from itertools import chain
+from itertools import batched, chain
 from os import SEEK_END
 from stat import S_ISLNK
 from typing import IO, TYPE_CHECKING
@@ -19,11 +19,11 @@ from engine.kernels import tar_headers
 from engine.mapreduce.inputs.decoding.decompression import DamagedInput, decompress, inflate64
 from engine.mapreduce.inputs.decoding.member_names import (
     FILE,
+    OTHER,
     SYMBOLIC_LINK,
     Entry,
     MemberNames,
     normal_name,
-    visible_name,
 )
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.file_types import (
@@ -48,6 +48,7 @@ the raw part of the archive that holds them."""
 
 _LARGE_ZIP_BYTES = 8 << 20
 _BEAT_SECONDS = 0.2
+_BATCH_NAMES = 4096
 _GZIP_HEADER = b"\x1f\x8b\x08" + bytes(7)
 _ZIP_HEADER = struct.Struct("<4s22xHH")
 """Layout of the header before each member of a zip file. Only the signature, and the lengths of the
@@ -216,26 +217,37 @@ class ZipArchive:
             self._check_count()
         check_zip_supported(path, archive.namelist(), self._read_head)
         last: dict[str, ZipInfo] = {}
+        self._folders = []
         for member in archive.infolist():
             name = member.filename.replace("\\", "/")
             if not member.flag_bits & _UTF8_FLAG and not name.isascii():
                 with suppress(UnicodeError):  # macOS and Linux write UTF-8 without the flag
                     name = name.encode("cp437").decode()
             last.pop(key := normal_name(name), None)
-            if not name.endswith("/"):
+            if name.endswith("/"):
+                self._folders.append(key)
+            else:
                 last[key] = member
         self._links = {name: member for name, member in last.items() if _is_link(member)}
         self._files = {name: member for name, member in last.items() if name not in self._links}
         """The regular files by name, including hidden ones. Of several members with one name, only
         the last counts."""
 
-    def choose(self, paths: PathFilter | None, scratch: str | None) -> list[tuple[str, ZipInfo]]:
+    def choose(
+        self, paths: PathFilter | None, scratch: str | None
+    ) -> tuple[list[tuple[str, ZipInfo]], MemberNames]:
         """Return the name and `ZipInfo` of each file that the job must read, given the `--include`
-        and `--exclude` patterns in `paths`.
+        and `--exclude` patterns in `paths`, and the `MemberNames` that has chosen them.
 
         Hidden files, such as `.notes`, are returned only if all files in the archive are hidden.
         """
         names = MemberNames(self._path, paths)
+        names.learn(self._folders, OTHER)
+        for step in (names.learn, names.add):
+            for batch in batched(self._files, _BATCH_NAMES, strict=False):
+                self._beat()
+                step(list(batch))
+        names.skip_outputs()
         links = [(SYMBOLIC_LINK, name, self._target(one)) for name, one in self._links.items()]
         if any(names.may_reveal(*link) for link in links):
             from engine.mapreduce.inputs.decoding.member_plan import plan_members
@@ -246,10 +258,11 @@ class ZipArchive:
                 chosen = [(name, members[number]) for number, name in plan]
         else:
             chosen = [item for item in self._each_file() if names.wanted(item[0])]
-        if chosen or any(visible_name(name, self._path) for name, _ in self._each_file()):
-            return chosen
+        if chosen or names.has_maildir or any(names.visible(one) for one, _ in self._each_file()):
+            return chosen, names
         chosen = [item for item in self._each_file() if not item[0].startswith("__MACOSX/")]
-        return [item for item in chosen if not paths or paths.admits(f"{self._path}/{item[0]}")]
+        chosen = [item for item in chosen if not paths or paths.admits(f"{self._path}/{item[0]}")]
+        return chosen, MemberNames(self._path, paths)
 
     def _each_file(self) -> Iterator[tuple[str, ZipInfo]]:
         for item in self._files.items():

@@ -5,8 +5,8 @@ if any of its names is selected, including names that lead through links. Links 
 out of the archive. The names are kept in SQLite, so that millions of them need little memory.
 
 Most tar archives need no such plan, and are read in one pass with 8 bytes of memory for each
-member. If that pass finds a replaced member or a link that matters, the job starts over. It then
-reads all names into the scratch folder before it reads the files.
+member. If that pass finds a replaced member, a link that matters, a Maildir or an output to skip,
+the job starts over. It then reads all names into the scratch folder before it reads the files.
 """
 
 from __future__ import annotations
@@ -62,6 +62,8 @@ def plan_members(
             plan = MemberPlan(database, names, beat)
             for number, entry in enumerate(entries):
                 plan.add(number, *entry)
+                names.learn([entry[1]], entry[0])
+            names.skip_outputs()
             yield plan.choose()
     except sqlite3.OperationalError as error:
         raise JobFailed(

@@ -16,19 +16,19 @@ from engine.errors import NotFoundError, UsageError
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.decoding.decompression import DamagedInput, decompress
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
+from engine.mapreduce.inputs.document_counts import SKIPPED, count_note
 from engine.mapreduce.inputs.file_types import (
     TAR_HEADER_BYTES,
     DamagedFile,
+    PartlyUnreadable,
     UnreadableFile,
     is_packed,
     is_plain_file,
 )
 from engine.mapreduce.inputs.input_files import (
-    AFTER_END,
     COMPRESSED_SUFFIXES,
-    EDITIONS,
     HEAD_BYTES,
-    NO_BYTES,
+    JOB_OUTPUTS,
     NOT_SELECTED,
     STDIN,
     TWO_PASSES,
@@ -37,6 +37,7 @@ from engine.mapreduce.inputs.input_files import (
 from engine.mapreduce.inputs.records.record_formats import format_suffix
 from engine.mapreduce.messages import InputNote, IrregularArchive
 from engine.mapreduce.outputs.output_committer import FORMAT, MANIFEST
+from engine.mapreduce.outputs.output_formats import SPREADSHEET
 from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, BinaryIO
 
@@ -51,8 +52,8 @@ LAYERS_MAX = 4
 this limit is refused."""
 _SPOOL_MEMORY_BYTES = 16 << 20
 _TAR_RECORD_BYTES = 10240
-"""A tar archive may be padded with arbitrary data up to a multiple of this size. Such padding does
-not cause the warning about data after the end of an archive."""
+"""A tar archive may be padded with arbitrary data up to a multiple of this size. More data after
+its end is refused."""
 
 _Members = list[tuple[str, Callable[[], Source]]]
 """The name of each file of a zip archive, and the function that opens it."""
@@ -105,8 +106,9 @@ class Unpacker:
     * `threads`: the threads that decode bzip2 and xz.
 
     A tar archive is read in one pass. That gives the wrong files if an entry replaces an earlier
-    one, or if a file is selected only under the name of a link. In these cases IrregularArchive is
-    raised, and the job starts over with `Selection.has_two_passes`.
+    one, if a file is selected only under the name of a link, or if the archive has a Maildir or the
+    output of a job among other files. In these cases IrregularArchive is raised, and the job starts
+    over with `Selection.has_two_passes`.
     """
 
     def __init__(
@@ -167,12 +169,12 @@ class Unpacker:
             yield found
             return
         if not head:
-            text = "it has 0 bytes; if that is unintended, download or copy the file again"
-            self._note(InputNote(NO_BYTES, path, 1, detail=text))
-        elif file_types.is_plain_text(head) and (reason := file_types.failed_download(path, head)):
+            text = f"{path} has 0 bytes, too few for a compressed file or archive; copy it again."
+            raise UnreadableFile(text, "0 bytes")
+        if file_types.is_plain_text(head) and (reason := file_types.failed_download(path, head)):
             raise DamagedInput(reason)
         with ExitStack() as stack:
-            inner, name, members = self._open_layers(found, stack)
+            inner, name, members = self._open_layers(found, stack, self._check_names)
             if members is not None:
                 yield from self._unpack_zip(inner, members, depth)
             elif not inner.kind and _is_tar(path, name, inner.source.fill(TAR_HEADER_BYTES)):
@@ -182,10 +184,11 @@ class Unpacker:
                 yield inner._replace(inner_path=name)
 
     def _open_layers(
-        self, found: OpenInput, stack: ExitStack
+        self, found: OpenInput, stack: ExitStack, on_zip: Callable[[MemberNames], object] = id
     ) -> tuple[OpenInput, str, _Members | None]:
         """Remove all layers of compression from a file. Return the innermost file, its path without
-        the suffixes of the compressions, and its members if it is a zip archive (else None)."""
+        the suffixes of the compressions, and its members if it is a zip archive (else None).
+        `on_zip` is called with the names of each zip file."""
         from engine.mapreduce.inputs.decoding.archives import ZipArchive
 
         (path, member), name = found[:2], found.path
@@ -203,11 +206,15 @@ class Unpacker:
                     if not name.lower().endswith(".zip"):
                         raise DamagedDocument(*error.args) from error
                     raise
-                if len(files := archive.choose(None, self._scratch)) != 1:
-                    files = archive.choose(self._paths, self._scratch) if self._paths else files
+                files, names = archive.choose(None, self._scratch)
+                only = files if len(files) == 1 and JOB_OUTPUTS not in names.skipped() else []
+                if self._paths:
+                    files, names = archive.choose(self._paths, self._scratch)
+                on_zip(names)
+                if not only:
                     return found, name, [(one, partial(archive.open, data)) for one, data in files]
-                ((only, data),) = files
-                self.member, name = f"{member}/{only}".lstrip("/"), f"{path}/{only}"
+                ((inside, data),) = only
+                self.member, name = f"{member}/{inside}".lstrip("/"), f"{path}/{inside}"
                 source = archive.open(data)
             elif compression := file_types.compression_of(name, head):
                 pieces = decompress(path, found.source, compression, self._beat, self._threads)
@@ -236,9 +243,7 @@ class Unpacker:
     def _names_in(self, archive: OpenInput, depth: int) -> MemberNames:
         from engine.mapreduce.inputs.decoding.member_names import MemberNames
 
-        if depth == LAYERS_MAX:
-            message = f"{archive.path} is inside {depth} archives; {file_types.UNPACK}."
-            raise UnreadableFile(message, "too many layers")
+        _check_depth(archive.path, depth)
         return MemberNames(archive.path, self._paths)
 
     def _unpack_member(
@@ -249,6 +254,10 @@ class Unpacker:
         try:
             head = source.fill(HEAD_BYTES)
             if name.endswith(MANIFEST) and FORMAT.encode() in head[:HEAD_BYTES]:
+                if f'"name": "{SPREADSHEET}"'.encode() in head[:HEAD_BYTES]:
+                    from engine.mapreduce.inputs.folder_rules import spreadsheet_output
+
+                    raise spreadsheet_output(path.rpartition("/")[0])
                 return
             found = tuple.__new__(OpenInput, (path, member, source, None, b"", 0, "", ""))
             if is_plain_file(path, head):
@@ -262,16 +271,14 @@ class Unpacker:
             self._has_selected = True
             self._skip(path, error)
 
-    def _note_editions(self, names: MemberNames) -> None:
-        if books := names.editions(self._beat):
-            from engine.mapreduce.inputs.editions import describe_editions
-
-            self._note(InputNote(EDITIONS, names.archive, 1, detail=describe_editions(books)))
+    def _check_names(self, names: MemberNames) -> None:
+        """Check all names of an archive, and report how many of its members are skipped."""
+        names.check(self._beat)
+        for kind, count in names.skipped().items():
+            self._note(count_note(kind, SKIPPED, count))
 
     def _unpack_zip(self, found: OpenInput, members: _Members, depth: int) -> Iterator[OpenInput]:
-        names = self._names_in(found, depth)
-        names.add([name for name, _ in members])
-        self._note_editions(names)
+        _check_depth(found.path, depth)
         for name, open_member in members:
             yield from self._unpack_member(found, name, open_member(), depth)
 
@@ -325,16 +332,15 @@ class Unpacker:
                         archive.bundle_bytes = self._bundle_bytes
         except DamagedInput, UnreadableFile:
             if self._skip:  # then the files so far count
-                self._check_repeats(names)
+                self._check_end(names)
             raise
-        self._check_repeats(names)
-        self._note_editions(names)
+        self._check_end(names)
         if archive.ignored_bytes > _TAR_RECORD_BYTES:
-            text = (
-                f"{archive.ignored_bytes:,} bytes after the end of the archive were not read; "
-                "if that is unintended, copy the file again"
+            raise PartlyUnreadable(
+                f"{tar.path} has {archive.ignored_bytes:,} bytes after the end of the archive, "
+                "which may be further members; copy the file again.",
+                "data after its end",
             )
-            self._note(InputNote(AFTER_END, tar.path, 1, detail=text))
         if not has_wanted and not depth and not is_empty and not self._paths:
             raise self._no_files(tar.path)
 
@@ -343,14 +349,24 @@ class Unpacker:
 
         Raises IrregularArchive if one of them is a link through which the job may have to read a
         file that is hidden or not selected under its own name. A single pass over the archive would
-        miss that file. Nothing is raised if the job already reads archives in two passes.
+        miss that file, and the dotted folders of a Maildir too. Nothing is raised if the job
+        already reads archives in two passes.
         """
-        if not names.add_entries(files, others) and not self._selection.has_two_passes:
+        is_regular = names.add_entries(files, others)
+        if self._selection.has_two_passes:
+            return
+        if not is_regular:
             raise _irregular(names.archive, "a link to a file that is hidden or not selected")
+        if names.has_maildir:
+            raise _irregular(names.archive, "a Maildir")
 
-    def _check_repeats(self, names: MemberNames) -> None:
-        if not self._selection.has_two_passes and names.has_repeats(self._beat):
-            raise _irregular(names.archive, "members that replace earlier ones")
+    def _check_end(self, names: MemberNames) -> None:
+        if not self._selection.has_two_passes:
+            if names.has_repeats(self._beat):
+                raise _irregular(names.archive, "members that replace earlier ones")
+            if names.skip_outputs():
+                raise _irregular(names.archive, "the output of a job among other files")
+        self._check_names(names)
 
     def _plan(
         self, packed: OpenInput, tar: OpenInput, names: MemberNames, stack: ExitStack
@@ -414,6 +430,12 @@ def has_replaced_members(path: str) -> bool:
         except IrregularArchive:
             return True
     return False
+
+
+def _check_depth(path: str, depth: int) -> None:
+    if depth == LAYERS_MAX:
+        message = f"{path} is inside {depth} archives; {file_types.UNPACK}."
+        raise UnreadableFile(message, "too many layers")
 
 
 def _reopened(found: OpenInput, file: BinaryIO) -> OpenInput:

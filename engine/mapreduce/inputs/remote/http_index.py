@@ -27,6 +27,8 @@ class IndexPage(Record):
     entries: list[str]
     """The linked paths, relative to the folder and still percent-encoded. The path of a subfolder
     may end with "/"."""
+    with_query: list[str]
+    """The paths to which the page links only with a query. Such links are not followed."""
     doubt: str
     """The reason why this index page may not list all files of its folder, for example that it
     continues on further pages. It is "" if there is no such reason."""
@@ -85,15 +87,15 @@ def read_index(url: str) -> IndexPage:
             else:
                 plain.setdefault(decode_names(path).rstrip("/"), path)
     doubt = ""
+    is_moved = decode_names("/".join(folders[0])) != decode_names("/".join(folders[1]))
     if not reply.has_end and not links.has_end:
         doubt = "it has neither a length nor </html>, so it may be cut"
-    elif left_out := [path for path in with_query if decode_names(path) not in plain]:
-        doubt = f"links with a query were left out, such as {decode_names(left_out[0])}"
     elif links.has_next:
-        doubt = "it has further pages, which were not read"
-    elif not plain and (reply.info["ETag"] or folders[0] != folders[1]):
+        doubt = "it has further pages"
+    elif not plain and not with_query and (reply.info["ETag"] or is_moved):
         doubt = "it has no links to files, and seems to be a page of its own"
-    return IndexPage(final, list(plain.values()), doubt)
+    with_query = [path for path in with_query if decode_names(path) not in plain]
+    return IndexPage(final, list(plain.values()), with_query, doubt)
 
 
 def _segments(url: str) -> list[str]:

@@ -321,13 +321,13 @@ def _changed(url: str) -> JobFailed:
     )
 
 
-def download(url: str, file: IO[bytes]) -> str:
-    """Download the file at a URL into `file`, which must be empty. Return a warning about the
-    download, or "". Raises an EngineError if the download fails, or OSError for a full disk."""
-    return retry(url, partial(_download_once, url, file))
+def download(url: str, file: IO[bytes]) -> None:
+    """Download the file at a URL into `file`, which must be empty. Raises an EngineError if the
+    download fails, or OSError for a full disk."""
+    retry(url, partial(_download_once, url, file))
 
 
-def _download_once(url: str, file: IO[bytes]) -> str:
+def _download_once(url: str, file: IO[bytes]) -> None:
     file.seek(0)
     file.truncate()
     if not is_http(url):
@@ -335,22 +335,14 @@ def _download_once(url: str, file: IO[bytes]) -> str:
         with system.open(path) as remote:
             while piece := remote.read(_FIRST_BYTES):
                 file.write(piece)
-        return ""
+        return
     size = 0
     with closing(Reply(url)) as reply:
         for piece in reply.pieces():
             file.write(piece)
             size += len(piece)
-    if reply.has_end:
-        return ""
-    if (expected := http_info(url)["size"]) is None:
-        return (
-            f"{public_name(url)} was sent without a length, so a broken connection would look like "
-            f"its end; check that its {size:,} bytes are all."
-        )
-    if size < expected:
+    if not reply.has_end and size < (expected := http_info(url)["size"] or 0):
         raise request_failed(url, f"the data ends after {size:,} of {expected:,} bytes")
-    return ""
 
 
 # --- checksums of downloads -----------------------------------------------------------------------

@@ -5,7 +5,7 @@ from __future__ import annotations
 import glob
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from functools import partial
 from io import BytesIO
@@ -14,15 +14,25 @@ from urllib.parse import urlsplit
 
 from engine.errors import EngineError, NotFoundError, UsageError
 from engine.mapreduce.inputs.decoding.source import Source
-from engine.mapreduce.inputs.folder_rules import FolderRules, describe_unfinished, is_written_by_job
+from engine.mapreduce.inputs.folder_rules import (
+    FolderRules,
+    describe_unfinished,
+    is_written_by_job,
+    spreadsheet_output,
+    unfinished_spark_output,
+)
+from engine.mapreduce.inputs.folder_signs import FolderSigns
 from engine.mapreduce.inputs.input_files import (
+    FOLDER_MARKER,
     HEAD_BYTES,
+    TEMPORARY,
     InputFile,
-    is_hidden_match,
+    is_hidden,
+    is_marker,
+    is_partition,
     order_outputs,
     public_name,
     stream_input,
-    warn_of_outputs,
 )
 from engine.mapreduce.inputs.path_filter import PathFilter
 from engine.mapreduce.inputs.records.record_formats import LINES, format_by_name, format_suffix
@@ -33,7 +43,6 @@ from engine.mapreduce.inputs.remote.remote_requests import (
     MissingBucket,
     explain_errors,
     identity_of,
-    is_s3,
     open_system,
     parse_time,
     retry,
@@ -50,32 +59,35 @@ from engine.mapreduce.outputs.output_committer import (
     parse_manifest,
     path_beside,
 )
+from engine.mapreduce.outputs.output_formats import SPREADSHEET
 from engine.waiting import pause
 
 DEPTH_MAX = 32
 """Maximum depth of nested index pages that are followed. It ends the search if links form a cycle
 in which each page has a new URL."""
-_HADOOP_FOLDER = "_$folder$"
 
 
 class RemoteFinder:
     """Finds the files that the URLs among a job's INPUTs name.
 
-    `on_output` is called with each folder that is the output of another job, and with its manifest.
-    `on_unfinished` is called with each such folder that has no files yet. `paths` has the patterns
-    of `--include` and `--exclude`.
+    `on_unfinished` is called with each output of another job that would be read, but has no files
+    yet. `skip` is called with the URL, the error and a short reason for a folder that cannot be
+    listed completely, and may raise the error. `paths` has the patterns of `--include` and
+    `--exclude`.
     """
 
     def __init__(
         self,
-        warn: Callable[[str], None],
-        on_output: Callable[[str, dict[str, Any]], None],
         on_unfinished: Callable[[str], None],
+        skip: Callable[[str, EngineError, str], None],
         paths: PathFilter | None = None,
     ) -> None:
-        self._paths = paths
-        self._warn, self._on_output, self._on_unfinished = warn, on_output, on_unfinished
-        self._rules = FolderRules(self._list_names, warn)
+        self._on_unfinished, self._skip, self._paths = on_unfinished, skip, paths
+        self.hidden: set[str] = set()
+        """The URLs of the hidden files and folders that were skipped."""
+        self.outputs: set[str] = set()
+        """The URLs of the outputs of other jobs that were skipped."""
+        self._rules = FolderRules(self._list_names)
         self._query = ""
         """The query string of the URL pattern that is being expanded. It is appended to every
         request for that pattern."""
@@ -103,7 +115,6 @@ class RemoteFinder:
         elif _is_index(info := _examine(url)) and not mark:
             tree = _Tree(path.rstrip("/") + "/", self._paths)
         else:
-            self._warn_of_index(url, info)
             if not mark and is_written_by_job(path.rpartition("/")[2]):
                 self._rules.check_file(path, is_named=True)
             return _make_input(url, {} if _is_generated(url, info) else info)
@@ -122,10 +133,19 @@ class RemoteFinder:
         page = retry(url, partial(read_index, url))
         if page.url in above:
             return
-        if page.doubt:
-            self._warn(f"The index page {public_name(url)} may not give all files: {page.doubt}.")
+        for entry in page.entries:
+            tree.add_name(folder + entry)
+        doubt = page.doubt
+        for path in page.with_query:
+            if tree.match(folder + path) is not None:
+                doubt = f"it links to {decode_names(path)} only with a query"
+        if doubt:
+            text = (
+                f"The index page {public_name(url)} may not give all files, since {doubt}; name "
+                "the files, or read those that it gives with --skip-unreadable."
+            )
+            self._skip(public_name(url), UsageError(text), f"an index page, but {doubt}")
         for path in (folder + entry for entry in page.entries):
-            tree.add_name(path)
             if not path.endswith("/") and (info := self._examine_link(tree, path)) is not None:
                 tree.files[path] = info
             elif tree.may_contain(below := path.rstrip("/")):
@@ -146,20 +166,10 @@ class RemoteFinder:
                 raise
             return {}
         is_bare = info["is_page"] and not has_suffix
-        if _is_index(info) or (is_bare and self._list_names(tree.root + path)):
+        is_listing = _has_slash(info) and info["media_type"].endswith(("json", "xml"))
+        if _is_index(info) or is_listing or (is_bare and self._list_names(tree.root + path)):
             return None
-        self._warn_of_index(url, info)
         return info
-
-    def _warn_of_index(self, url: str, info: Info) -> None:
-        """Warn if a URL that ends with a slash is read as a file, since it may be the listing of a
-        folder. That is no error, because it may also be the response of an API."""
-        if _has_slash(info) and info["media_type"].endswith(("html", "json", "xml", "javascript")):
-            advice = "put * after its slash" if info["is_page"] else "name its files"
-            self._warn(
-                f"{public_name(url)} was taken for a file ({info['media_type']}), but may be the "
-                f"index of a folder; to read that folder, {advice}."
-            )
 
     def _find_stored(self, url: str) -> InputFile | _Tree:
         system, path = open_system(url)
@@ -185,13 +195,11 @@ class RemoteFinder:
                 raise refusal
             if tree.files or not (is_file and info["size"]):
                 return tree
-        elif is_s3(url) or not info["size"]:
+        elif not info["size"]:
             with suppress(NotFoundError):
                 _walk_store(tree, "")
-            if tree.files and not info["size"]:
+            if tree.files:
                 return tree
-        if tree.files:
-            self._warn(f"{public_name(url)} was read as a file; add a slash to read the folder.")
         self._rules.check_file(url, is_named=True)
         return _make_input(url, info)
 
@@ -212,23 +220,38 @@ class RemoteFinder:
                 if folder not in checked:
                     checked.add(folder)
                     self._rules.check_folder(tree.root + folder, list(tree.names[folder]))
+        tree.check_finished(depths)
         manifests = dict(self._read_manifests(tree, list(depths)))
-        paths = order_outputs(depths, manifests)
-        names = {
-            _folders_of(path)[-1]: path_of_url(tree.root + path).rpartition("/")[0]
-            for path in manifests
-        }
-        below = (_folders_of(path)[depths[path] + 1 :] for path in (paths if names else ()))
-        outputs = (next(filter(None, map(names.get, folders)), "") for folders in below)
-        warn_of_outputs(dict.fromkeys(outputs), self._warn)
-        for folder in tree.unfinished_outputs():
-            if not paths and not tree.has_left_out:
-                raise NotFoundError(describe_unfinished(folder))
-            self._on_unfinished(public_name(folder))
+        paths = self._without_outputs(tree, order_outputs(depths, manifests), manifests)
+        self.hidden |= tree.hidden
         if not paths and not tree.has_left_out:
             what = "no file matches this pattern" if tree.pattern else "no files in it to read"
             raise NotFoundError(f"{public_name(url)}: {what}.")
         return [_make_input(tree.root + path + self._query, tree.files[path]) for path in paths]
+
+    def _without_outputs(
+        self, tree: _Tree, paths: list[str], manifests: dict[str, dict[str, Any]]
+    ) -> list[str]:
+        """Return the `paths` that are not the outputs of other jobs, or all if there are no others.
+        Raises an error for an output that the job would read, but cannot."""
+        outputs = {_folders_of(path)[-1]: manifest for path, manifest in manifests.items()}
+        skipped = {folder for folder in outputs if folder and not is_partition(folder)}
+
+        def is_skipped(path: str) -> bool:
+            folder, slash, name = path.rpartition("/")
+            return name.startswith(OUTPUT_PREFIX) and folder + slash in skipped
+
+        if others := [path for path in paths if not is_skipped(path)]:
+            self.outputs |= {path_of_url(tree.root + folder).rstrip("/") for folder in skipped}
+        for folder, manifest in outputs.items():
+            is_read = not others or folder not in skipped
+            if is_read and manifest.get("output", {}).get("name") == SPREADSHEET:
+                raise spreadsheet_output(tree.root + folder)
+        for folder in () if others else tree.unfinished_outputs():
+            if not paths and not tree.has_left_out:
+                raise NotFoundError(describe_unfinished(folder))
+            self._on_unfinished(public_name(folder))
+        return others or paths
 
     def _read_manifests(
         self, tree: _Tree, paths: list[str]
@@ -246,7 +269,6 @@ class RemoteFinder:
             for name, place in places.items():
                 with suppress(NotFoundError):
                     if manifest := retry(place, partial(_read_manifest, place + self._query)):
-                        self._on_output(public_name(url).rstrip("/"), manifest)
                         yield folder + name, manifest
 
     def _list_names(self, folder: str) -> list[str]:
@@ -278,6 +300,9 @@ class _Tree:
         self.files: dict[str, Info] = {}
         self.names: defaultdict[str, dict[str, None]] = defaultdict(dict)
         """The names in each folder, including hidden ones, with their percent-escapes decoded."""
+        self.hidden: set[str] = set()
+        """The URLs of the hidden files and folders that the job would otherwise read."""
+        self._signs = FolderSigns()
         self._decode: Callable[[str], str] = decode_names if is_http(root) else str
         parts = self.pattern.split("/") if pattern else []
         if any("**" in part and part != "**" for part in parts):
@@ -291,6 +316,7 @@ class _Tree:
 
     def add_name(self, path: str) -> None:
         """Record the name of an entry, and those of the folders above it."""
+        self._signs.add(self._decode(path))
         folder = ""
         for name in path.rstrip("/").split("/"):
             self.names[folder][self._decode(name)] = None
@@ -300,27 +326,49 @@ class _Tree:
         """Return None if the job does not read the file at `path`. Otherwise return how many
         leading components of the path the input's glob pattern matches: fewer than all if it
         matches a folder above the file, and 0 if there is no pattern."""
-        if is_hidden_match(name := self._decode(path), self.pattern):
-            return None
-        parts = name.split("/")
+        parts = (name := self._decode(path)).split("/")
         found = (end for end in range(1, len(parts) + 1) if self._matches("/".join(parts[:end])))
         depth = next(found, None) if self.pattern else 0
-        if depth is None or not self._paths or self._paths.admits(path_of_url(self.root + path)):
-            return depth
-        self.has_left_out = True
-        return None
+        if depth is None:
+            return None
+        hidden = self._signs.hidden_part(name, self.pattern)
+        if self._paths and not self._paths.admits(path_of_url(self.root + path)):
+            self.has_left_out |= not hidden
+            return None
+        if hidden:
+            self._pass_hidden(hidden)
+        return None if hidden else depth
+
+    def _pass_hidden(self, path: str) -> None:
+        if not is_marker(path.rpartition("/")[2]) and not self._signs.is_mail_marker(path):
+            self.hidden.add(path_of_url(self.root) + path)
 
     def may_contain(self, folder: str) -> bool:
         """Return whether a folder may hold files that the job reads, judging by the glob pattern
         and by `--exclude`. `folder` must not end with a slash."""
         name = self._decode(folder)
         fits = all(level(part) for level, part in zip(self.levels, name.split("/"), strict=False))
-        if not fits or is_hidden_match(name, self.pattern):
+        if not fits:
             return False
-        if self._paths and self._paths.folder(path_of_url(self.root + folder)).is_excluded:
-            self.has_left_out = True
+        hidden = self._signs.hidden_part(name, self.pattern)
+        if self._is_excluded(folder):
+            self.has_left_out |= not hidden
             return False
-        return True
+        if hidden and _folders_of(hidden)[-1] not in self._signs.maildirs:
+            self._pass_hidden(hidden)
+            return False
+        return True  # only its content shows whether a folder of a Maildir has mail
+
+    def _is_excluded(self, folder: str) -> bool:
+        paths = self._paths
+        return paths is not None and paths.folder(path_of_url(self.root + folder)).is_excluded
+
+    def check_finished(self, paths: Iterable[str]) -> None:
+        """Raise UsageError if one of `paths` lies in an unfinished output of Spark or Hadoop."""
+        for folder in self._signs.unfinished():
+            is_read = any(self._decode(path).startswith(folder) for path in paths)
+            if is_read and not self._is_excluded(folder + TEMPORARY):
+                raise unfinished_spark_output(self.root + folder)
 
     def unfinished_outputs(self) -> Iterator[str]:
         """Yield the URLs of the folders that hold nothing but the work in progress of a job."""
@@ -345,12 +393,14 @@ def _walk_store(tree: _Tree, folder: str) -> None:
     url, is_whole = tree.root + folder, folder.count("/") >= len(tree.levels)
     entries = retry(url, partial(_list_stored, url, is_whole=is_whole))
     for path, info in entries:
-        tree.add_name(folder + path)
-        if info["type"] == "directory" and tree.may_contain(folder + path):
+        tree.add_name(folder + path + ("/" if info["type"] == "directory" else ""))
+    below = [path for path, info in entries if info["type"] == "directory"]
+    for path in sorted(below, key=is_hidden):  # the others may show that this is a Maildir
+        if tree.may_contain(folder + path):
             _walk_store(tree, f"{folder}{path}/")
     for path, info in entries:
-        is_marker = f"{folder}{path}/" in tree.names or path.endswith(_HADOOP_FOLDER)
-        if info["type"] != "directory" and path[-1] != "/" and (info.get("size") or not is_marker):
+        is_folder = f"{folder}{path}/" in tree.names or path.endswith(FOLDER_MARKER)
+        if info["type"] != "directory" and path[-1] != "/" and (info.get("size") or not is_folder):
             tree.files[folder + path] = info
 
 
