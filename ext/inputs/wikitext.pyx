@@ -16,8 +16,10 @@ from cpython.unicode cimport PyUnicode_DecodeUTF8
 from libc.stdint cimport uint8_t
 from libc.string cimport memchr, memcmp, memcpy, memmove, strlen
 
+import re
 from html import unescape
 from html.entities import html5
+from unicodedata import category
 
 ctypedef const uint8_t *Text
 
@@ -27,12 +29,14 @@ cpdef enum:
 cdef enum:
     BREAK = 0xFF  # the end of a paragraph; UTF-8 never has this byte
     NAME_BYTES_MAX = 32  # of a tag, an entity or the scheme of a URL
+    SWITCH_BYTES_MAX = 100
 
 cdef enum Construct:
-    NOTHING, TEMPLATE, TABLE, HTML_TABLE, LINK_TITLE, LINK_LABEL, EXTERNAL_LINK, CONSTRUCTS
+    NOTHING, TEMPLATE, TABLE, HTML_TABLE, LINK_TITLE, LINK_LABEL, EXTERNAL_LINK, CONVERSION
+    CONSTRUCTS
 
 cdef enum TagAction:
-    OTHER_TAG, HIDE, TABLE_TAG, VERBATIM, PREFORMATTED, BLOCK, SPACE
+    OTHER_TAG, HIDE, TABLE_TAG, VERBATIM, PREFORMATTED, BLOCK, SPACE, SUPERSCRIPT
 
 cdef struct Opened:
     Construct construct
@@ -54,6 +58,7 @@ cdef dict TAGS = {
     b"nowiki": VERBATIM,
     b"pre": PREFORMATTED,
     b"br": SPACE,
+    b"sup": SUPERSCRIPT,
 }
 cdef frozenset SCHEMES = frozenset(
     b"ftp ftps git gopher http https irc ircs mms nntp redis sftp ssh svn telnet worldwind".split()
@@ -62,9 +67,33 @@ cdef frozenset SCHEMES_WITHOUT_SLASHES = frozenset(
     b"bitcoin geo magnet mailto news sip sips sms tel urn xmpp".split()
 )
 cdef frozenset FILE_SUFFIXES = frozenset(
-    b"jpg jpeg png svg gif tif tiff webp ogg oga ogv webm pdf".split()
+    b"""
+    jpg jpeg png svg gif tif tiff webp xcf bmp pdf djvu stl ogg oga ogv opus flac wav mp3 mid midi
+    webm mp4 mpg mpeg
+    """.split()
 )
-cdef frozenset HIDDEN_NAMESPACES = frozenset(("file", "image", "category"))
+# A dump does not list the aliases of its namespaces. Files are recognized without theirs.
+cdef frozenset HIDDEN_NAMESPACES = frozenset(
+    """
+    file image category categoria categoría categorie catégorie categuria kadegorie kategori
+    kategorie kategorija kategoriya kategoriye kategoria katēggoría katejori kattegerie kattejori
+    kaurian saachjrop saachjropp sachjrop törkem ébéonọr кадегар категория категорија санат тоба
+    төркөм янз קאטעגאריע رده سانات श्रेणी শ্রেণী ବିଭାଗ വ വി വിഭാഗം വർഗ്ഗം
+    ចំណាត់ក្រុម ចំណាត់ថ្នាក់ក្រុម ចំនាត់ថ្នាក់ក្រុម 分类 分類
+    """.split()
+)
+cdef object FILE_WITH_OPTION = re.compile(
+    rb"[^|]*\.\w{2,5} *+\|(?:[^|]*+\|){0,4}? *+(?:thumb|thumbnail|frame|[0-9x]++px) *+(?:\||\Z)"
+)
+# In the language converter, a variant of a text begins like "zh-cn:" or "from=>zh-cn:".
+cdef bytes VARIANT = rb"(?:[^:;]{1,200}=>)?\s*+(?:%b)(?:-[a-z]++)*+\s*+:\s*+"
+CONVERTED_LANGUAGES = tuple("ban crh gan iu kk ku mni sh shi sr tg tly uz wuu zgh zh".split())
+VARIANT %= "|".join(CONVERTED_LANGUAGES).encode()
+cdef object FIRST_VARIANT = re.compile(VARIANT, re.I)
+cdef object VARIANT_END = re.compile(rb";(?:%b|\s*+\Z)" % VARIANT, re.I)
+cdef frozenset SWITCHES_IN_ANY_CASE = frozenset(
+    "NOTOC TOC FORCETOC NOEDITSECTION NOGALLERY".split()
+)
 
 
 cdef bytes byte_set(bytes members):
@@ -74,7 +103,7 @@ cdef bytes byte_set(bytes members):
 
 cdef bytes MARKUP = byte_set(b"\n{}[]<|:")
 cdef bytes NOT_IN_TITLE = byte_set(b"\n{}[]<>\xff")
-cdef bytes NOT_PLAIN = byte_set(b"\n\t\r'_<&\xff\xc2\xe2\xe3")
+cdef bytes NOT_PLAIN = byte_set(b"\n\t\r'_<&\xff\xc2\xe2\xe3\xef")
 
 
 # --- bytes ----------------------------------------------------------------------------------------
@@ -262,7 +291,7 @@ cdef bint is_language_code(Text at, Text end) noexcept:
 
 cdef bint has_file_suffix(Text at, Text end) except -1:
     cdef Text suffix = end
-    while suffix > at and end - suffix < 4 and is_letter(suffix[-1]):
+    while suffix > at and end - suffix < 4 and is_alphanumeric(suffix[-1]):
         suffix -= 1
     return suffix > at and suffix[-1] == c'.' and lower_name(suffix, end) in FILE_SUFFIXES
 
@@ -276,7 +305,9 @@ cdef class Stripper:
     It never writes more bytes than it has read."""
 
     cdef tuple hidden
+    cdef bint converts
     cdef Text first
+    cdef uint8_t *first_out
     cdef Text at
     cdef Text end
     cdef uint8_t *out
@@ -438,14 +469,18 @@ cdef class Stripper:
         cdef Py_ssize_t braces = skip_run(self.at, self.end, c'{') - self.at
         if braces > 1:
             self.push(TEMPLATE).braces = braces
+        elif self.converts and self.out > self.first_out and self.out[-1] == self.at[-1] == c'-':
+            self.push(CONVERSION).start = self.out - 1
         self.copy(braces)
 
-    cdef void read_closing_brace(self) noexcept:
+    cdef int read_closing_brace(self) except -1:
         cdef Opened template
         cdef int braces
+        if self.innermost() == CONVERSION and self.sees(b"}-"):
+            return self.end_conversion(self.pop().start)
         if not (self.is_open(TEMPLATE) and self.sees(b"}}")):
             self.copy(1)
-            return
+            return 0
         template = self.close(TEMPLATE)
         braces = 3 if template.braces > 2 and self.sees(b"}}}") else 2
         self.at += braces
@@ -457,6 +492,29 @@ cdef class Stripper:
             self.read_url(self.at)
         else:
             self.put(c' ')  # the template may stand for a dash between two words
+        return 0
+
+    cdef int end_conversion(self, uint8_t *start) except -1:
+        """Replace a rule of the language converter, "-{flags|text}-", by the first variant of its
+        text, or by nothing if the flags make it invisible."""
+        cdef Text text = start + 2
+        cdef Text end = self.out
+        cdef Text bar = find(text, end, c'|')
+        cdef set flags = set()
+        if bar < end:
+            flags = set(text[:bar - text].replace(b";", b" ").split())
+            text = bar + 1
+        if b"R" not in flags:  # which stands for raw text
+            rule = text[:end - text]
+            if flags == {b"T"} or not flags.isdisjoint((b"H", b"-", b"N")):
+                end = text
+            elif first := FIRST_VARIANT.match(rule):
+                if later := VARIANT_END.search(rule, first.end()):
+                    end = text + <Py_ssize_t>later.start()
+                text += <Py_ssize_t>first.end()
+        self.keep_only(start, text, end)
+        self.at += 2
+        return 0
 
     # --- links ---
 
@@ -571,8 +629,10 @@ cdef class Stripper:
             return False
         if is_language_code(title, colon) or has_file_suffix(colon, end):
             return True
-        prefix = prefix.strip().lower()
-        return prefix in self.hidden or prefix in HIDDEN_NAMESPACES
+        prefix = prefix.replace("_", " ").strip().lower()
+        if prefix in self.hidden or prefix in HIDDEN_NAMESPACES:
+            return True
+        return has_label and FILE_WITH_OPTION.match(colon[:self.out - colon]) is not None
 
     # --- tags ---
 
@@ -591,6 +651,10 @@ cdef class Stripper:
             self.copy(1)
             return 0
         self.at = after
+        if action == SUPERSCRIPT:
+            memcpy(self.out, <const char *>(b"\xef\xb7\x93" if is_end else b"\xef\xb7\x92"), 3)
+            self.out += 3
+            return 0
         if action == BLOCK or action == PREFORMATTED:
             self.put(BREAK)
         elif action == SPACE or (action != VERBATIM and not is_end):
@@ -695,7 +759,9 @@ cdef class Paragraphs:
         elif starts_with(at, end, b"''"):
             after = skip_run(at, end, c"'")
         elif starts_with(at, end, b"__"):
-            after = skip_switch(at, end)
+            after = skip_switch(at, end, b"__")
+        elif starts_with(at, end, b"\xef\xbc\xbf\xef\xbc\xbf"):  # the same in full width
+            after = skip_switch(at, end, b"\xef\xbc\xbf\xef\xbc\xbf")
         else:
             after = skip_space(at, end)
             if after > at:
@@ -735,15 +801,22 @@ cdef Text skip_tag(Text at, Text end) noexcept:
     return inside + 1 if starts_with(inside, end, b">") else at
 
 
-cdef Text skip_switch(Text at, Text end) noexcept:
-    """Return the position after a switch such as __NOTOC__, or `at`."""
-    cdef Text limit = at + min(end - at, <Py_ssize_t>NAME_BYTES_MAX)
-    cdef Text after = at + 2
-    while after < limit and (c'A' <= after[0] <= c'Z' or after[0] == c'_'):
+cdef Text skip_switch(Text at, Text end, const char *mark) except NULL:
+    """Return the position after a switch such as __NOTOC__ in any language, or `at`."""
+    cdef Text limit = at + min(end - at, <Py_ssize_t>SWITCH_BYTES_MAX)
+    cdef Text start = at + strlen(mark)
+    cdef Text after = start
+    while not starts_with(after, limit, mark):
+        if after == limit or not (is_letter(after[0]) or after[0] == c'_' or after[0] >= 0x80):
+            return at
         after += 1
-    while after - at > 4 and not starts_with(after - 2, end, b"__"):
-        after -= 1
-    return after if after - at > 4 else at
+    cdef str name = PyUnicode_DecodeUTF8(<const char *>start, after - start, "replace")
+    if not name or (name != name.upper() and name.upper() not in SWITCHES_IN_ANY_CASE):
+        return at
+    for character in name:
+        if character not in "_\u200c" and category(character)[0] not in "LM":
+            return at
+    return after + strlen(mark)
 
 
 cdef inline Text skip_space(Text at, Text end) noexcept:
@@ -757,12 +830,13 @@ cdef inline Text skip_space(Text at, Text end) noexcept:
     return at + 3 if starts_with(at, end, b"\xe3\x80\x80") else at
 
 
-def strip_markup(bytes source not None, tuple hidden not None=()):
+def strip_markup(bytes source not None, tuple hidden not None=(), bint converts=False):
     cdef Stripper stripper = Stripper.__new__(Stripper)
     cdef Paragraphs paragraphs = Paragraphs.__new__(Paragraphs)
     cdef uint8_t *stripped = allocate(len(source))
     try:
-        stripper.hidden, stripper.out = hidden, stripped
+        stripper.hidden, stripper.converts = hidden, converts
+        stripper.first_out = stripper.out = stripped
         stripper.first = stripper.at = source
         stripper.end = stripper.first + len(source)
         stripper.run()

@@ -13,6 +13,7 @@ TOKENS = (
     *b"""
     {{ }} {{{ }}} [[ ]] [ ] | : = == '' __A__ <!-- --> <ref> </ref> <ref/> <math> </math> <nowiki>
     </nowiki> <pre> <table> </table> <div> <br> http:// [// tel: File: de: .png &amp; &lt; &#x &nGt;
+    -{ }- H| zh-cn: ; <sup> </sup> |thumb
     """.split(),
     *(b"\n", b"\n{|", b"\n|}", b"\n*", b"\n;", b"\n=", b"\n----", b"\xc2\xa0", b"\xe2\x80\x89"),
 )
@@ -27,7 +28,7 @@ def seeds():
 
 
 def check(data):
-    prose = strip_markup(data, HIDDEN)
+    prose = strip_markup(data, HIDDEN, True)
     assert len(prose) <= 2 * len(data)
     assert not re.search(rb"\A[ \n]|[ \n]\Z|  | \n|\n |\n\n\n|[^\n]\n[^\n]|[\t\r\xff]", prose)
     assert find_tags(data, b"<ref") == [found.start() for found in re.finditer(b"<ref", data)]

@@ -14,6 +14,7 @@ UNCLOSED = [
     *("{", "{{a|", "{{a}", "[", "[[a", "[[a|", "[//a ", "[//{{", "\n{|", "\n=", "=", "\n:", "'"),
     *("<", "<a ", "<!--", "<ref ", "<ref>", "<math>", "<nowiki>", "<table>", "<ref></ref "),
     *("&a", "_", "__A", "a:", "tel:.", "}}", "]]", "\n|}", "</table>"),
+    *("-{", "}-", "__é", "[[a:b.c|"),
 ]
 NESTED = [
     ("{{a|", "}}"),
@@ -26,6 +27,7 @@ NESTED = [
     ("{{", "]]"),
     ("[[a|", "}}"),
     ("=", "\n"),
+    ("-{zh:a", "}-"),
 ]
 
 
@@ -34,8 +36,27 @@ def test_wikitext_gives_prose(source):
     assert strip_markup(source.encode(), HIDDEN).decode() == PROSE[source]
 
 
+@pytest.mark.parametrize(
+    ("source", "prose"),
+    [
+        ("是-{zh-cn:计算机; zh-tw:電腦;}-。-{H|zh-cn:博客; zh-tw:部落格}-", "是计算机。"),
+        ("-{T|a}--{-|zh:a}--{A|zh-hans:b;c; zh-hant:d}- -{e=>zh-cn:f;}-", "b;c f"),
+        ("干-{}-扰 -{Windows}-а -{R|zh:a}- -{zh;zh-tw|b}- -{c: d}-", "干扰 Windowsа zh:a b c: d"),
+        ("[[a-{b}-]] [[a|-{zh:-{c}-;zh-tw:d}-]] {{a|-{b}-}} e-{{f}}-g -{h", "ab c e- -g -{h"),
+        (
+            "a[[分类:b]][[文件:c.djvu]][[Bild:d.xyz|e|200px]] [[f: 2.01|g]] [[h: i|thumb]]",
+            "a g thumb",
+        ),
+        ("a__無目次__b__目次__＿＿目次＿＿__БЕЗ_ОГЛАВЛЕНИЯ____अनुक्रम____notoc__", "ab"),
+        ("__init__ __да__ __一、二__", "__init__ __да__ __一、二__"),
+    ],
+)
+def test_markup_of_other_languages_is_removed(source, prose):
+    assert strip_markup(source.encode(), (), True).decode() == prose
+
+
 def test_local_namespaces_are_hidden_only_if_they_are_given():
-    assert strip_markup(b"[[Kategorie:A]]") == b"Kategorie:A"
+    assert strip_markup(b"[[Datei:A]]") == b"Datei:A"
 
 
 @pytest.fixture
@@ -43,7 +64,7 @@ def strip_on_small_stack():
     """Return `strip_markup` in a thread with a stack that deep recursion would overflow."""
     before = threading.stack_size(256 << 10)
     with ThreadPoolExecutor(1) as pool:
-        yield lambda source: pool.submit(strip_markup, source.encode()).result()
+        yield lambda source: pool.submit(strip_markup, source.encode(), (), True).result()
     threading.stack_size(before)
 
 

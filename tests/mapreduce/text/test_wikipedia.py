@@ -76,8 +76,8 @@ def test_pages_are_found_wherever_the_pieces_of_dumps_end(monkeypatch):
     second = second.replace(b">Datei<", b">Fichier<").replace(b"<ns>0</ns>", b"")
     expected = pages_of(first + second)
     assert [page.name for page in expected if page.data] == [*map(str, range(40)), "Datei:B"]
-    assert expected[0].context == ("datei", "kategorie")
-    assert expected[-1].context == ("fichier", "kategorie")
+    assert expected[0].context == (("datei", "kategorie"), True)
+    assert expected[-1].context == (("fichier", "kategorie"), True)
     for size in range(8, 400):
         monkeypatch.setattr(mediawiki, "PIECE_BYTES", size)
         assert pages_of(first + second) == expected
@@ -102,6 +102,44 @@ def test_only_a_huge_article_needs_the_process_for_extraction(monkeypatch):
     assert (texts, sent) == ({"Small": "a", "Huge": "b"}, [MEDIAWIKI])
 
 
+def texts_of(dump, option=""):
+    pages = [page for page in pages_of(dump) if page.data]
+    return [mediawiki.page_text(page.data, option, *page.context) for page in pages]
+
+
+@pytest.mark.parametrize(("language", "text"), [("en", b"2-{a}-b"), ("sr-Cyrl", b"2ab")])
+def test_language_converter_applies_only_in_its_languages(language, text):
+    root = f'<mediawiki xml:lang="{language}">'.encode()
+    assert texts_of(wiki(wiki_page("A", "2-{a}-b")).replace(b"<mediawiki>", root)) == [text]
+
+
+def test_superscript_is_a_word_unless_it_is_an_ending():
+    page = wiki_page("A", "a\n\nm<sup>2</sup> s<sup>3</sup>\n\nb\n\n1<SUP>st</SUP>")
+    assert texts_of(wiki(page)) == [b"a\n\nm 2 s 3\n\nb\n\n1st"]
+
+
+def test_page_of_another_content_model_is_no_article():
+    pages = (
+        wiki_page("A", model).replace("<text>", f"<model>{model}</model><text>")
+        for model in ("wikibase-item", "wikitext", "css")
+    )
+    assert texts_of(wiki(*pages)) == [b"wikitext"]
+
+
+@pytest.mark.parametrize(
+    ("declared", "encoding", "option", "text"),
+    [
+        ("koi8-r", "koi8-r", "", "чай".encode()),
+        ("koi8-r", "utf-8", "", "чай".encode()),
+        ("utf-8", "koi8-r", "koi8-r", "чай".encode()),
+        ("utf-8", "koi8-r", "", b"\xff" * 3),
+    ],
+)
+def test_dump_is_decoded_as_declared_unless_it_is_unicode(declared, encoding, option, text):
+    dump = f'<?xml version="1.0" encoding="{declared}"?>{wiki(wiki_page("A", "чай")).decode()}'
+    assert texts_of(dump.encode(encoding), option) == [text]
+
+
 def test_unusual_xml_gives_the_same_text():
     texts = {"CDATA": "<![CDATA[a<br>b]]>", "Numbers": "&#91;&#x5B;a]]&apos;", "CR": "a\r\n\r\nb"}
     dump = wiki(*(wiki_page(name, "@").replace("@", text) for name, text in texts.items()))
@@ -110,7 +148,7 @@ def test_unusual_xml_gives_the_same_text():
 
 @pytest.mark.parametrize(
     ("part", "damage", "name"),
-    [(b"@", bad, "B") for bad in (b"\xff", b"&", b"<", b"\1")] + [(b"<title>B", b"", "dump.xml/2")],
+    [(b"@", bad, "B") for bad in (b"&", b"<", b"\1")] + [(b"<title>B", b"", "dump.xml/2")],
 )
 def test_damaged_page_is_named_and_can_be_skipped(part, damage, name):
     dump = wiki(wiki_page("A", "a"), wiki_page("B", "b@"), wiki_page("C", "c"))
@@ -153,7 +191,7 @@ KILLED_AFTER_FIRST_CORPUS = """
 import os, sys
 from engine.mapreduce.inputs.extraction import mediawiki
 from engine_cmd.main import main
-mediawiki.strip_markup = lambda source, _: b"old" if source == b"new" else os._exit(9)
+mediawiki.strip_markup = lambda source, *_: b"old" if source == b"new" else os._exit(9)
 main(sys.argv[1:])
 """
 

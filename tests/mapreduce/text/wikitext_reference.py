@@ -90,6 +90,8 @@ def _prose(code: Any, hidden: tuple[str, ...]) -> Iterator[str]:
             yield from ("\n\n", *_prose(node.title, hidden), "\n\n")
         elif kind == "Tag" and (tag := str(node.tag).lower()) not in _HIDDEN_TAGS:
             edge = "\n\n" if tag in _BLOCK_TAGS else " " if tag == "br" else ""
+            if tag == "sup" and not str(node.contents)[:1].isalpha():
+                edge = " "
             yield from (edge, *_prose(node.contents, hidden), edge)
         else:  # such as a template, which may stand for a dash
             yield " "

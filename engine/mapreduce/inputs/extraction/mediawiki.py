@@ -13,20 +13,29 @@ from bisect import bisect
 from collections.abc import Iterator
 
 from engine.kernels.lines import is_utf8
-from engine.kernels.wikitext import find_tags, strip_markup, unescape_xml
+from engine.kernels.wikitext import CONVERTED_LANGUAGES, find_tags, strip_markup, unescape_xml
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, DamagedInput, Source
-from engine.mapreduce.inputs.decoding.text_encodings import without_wide_encoding
+from engine.mapreduce.inputs.extraction import charsets
 from engine.mapreduce.inputs.extraction.kinds import KINDS, MEDIAWIKI, Bundle, Page, Refusal
+from engine.mapreduce.inputs.extraction.note_marks import RAISED, separate_marks
+from engine.mapreduce.inputs.extraction.xml_encodings import as_utf8
 
 _END = b"</page>"
 _namespace = re.compile(rb'<namespace key="(-?\d+)"[^<>]*>([^<]+)<')
 _title = re.compile(rb"<page>\s*<title>([^<]*)</title>\s*(?:<ns>(-?\d+)<)?")
+_language = re.compile(rb'<mediawiki\s[^<>]*xml:lang="([a-z]+)')
+_PROSE_MODELS = (b"<model>wikitext<", b"<model>text<")
 _HIDDEN_KEYS = (b"6", b"14")
 """The numbers of MediaWiki's namespaces "File" and "Category". Links into these are not part of an
 article's prose."""
+_MARKER = RAISED.encode()[:2]
+"""The bytes with which the markers for superscript and for malformed text begin."""
 _NO_ARTICLE = Page(MEDIAWIKI, "", None)
 
 _Names = tuple[str, ...]
+_Wiki = tuple[_Names, _Names, bool]
+"""The names of all namespaces of a wiki, the names of those for files and categories, and whether
+it uses the language converter."""
 
 # --- bundles -------------------------------------------------------------------------------------
 
@@ -34,12 +43,11 @@ _Names = tuple[str, ...]
 def bundles(source: Source) -> Iterator[Bundle]:
     """Cut a dump, or several concatenated dumps, into bundles of whole pages, and yield them.
     Raises DamagedInput."""
-    namespaces: tuple[_Names, _Names] = ((), ())
-    for data, count, is_too_large in _cut(without_wide_encoding(source)):
-        yield Bundle(data, count, (*namespaces, is_too_large))
-        if starts := find_tags(data, b"<namespace "):
-            last_header = data[data.rfind(_END, 0, starts[-1]) + 1 :]
-            namespaces = _namespaces(last_header) or namespaces
+    wiki: _Wiki = ((), (), True)
+    for data, count, is_too_large in _cut(Source(b"", as_utf8(source, ""))):
+        yield Bundle(data, count, (wiki, is_too_large))
+        if starts := find_tags(data, b"<mediawiki"):
+            wiki = _read_header(data[starts[-1] :])
 
 
 def _cut(source: Source) -> Iterator[tuple[bytes, int, bool]]:
@@ -71,12 +79,11 @@ def _cut(source: Source) -> Iterator[tuple[bytes, int, bool]]:
         raise DamagedInput("the end of the dump is missing")
 
 
-def _namespaces(header: bytes) -> tuple[_Names, _Names] | None:
-    """Return the names of all namespaces that a dump's header declares, and the names of those for
-    files and categories. Returns None if it declares none."""
+def _read_header(header: bytes) -> _Wiki:
     keys = {_unescape(name).lower(): key for key, name in _namespace.findall(header)}
     hidden = tuple(name for name, key in keys.items() if key in _HIDDEN_KEYS)
-    return (tuple(keys), hidden) if keys else None
+    language = _language.search(header)
+    return tuple(keys), hidden, not language or language[1].decode() in CONVERTED_LANGUAGES
 
 
 def _unescape(data: bytes) -> str:
@@ -86,48 +93,63 @@ def _unescape(data: bytes) -> str:
 # --- pages ---------------------------------------------------------------------------------------
 
 
-def pages(data: bytes, namespaces: _Names, hidden: _Names, is_too_large: bool) -> Iterator[Page]:
+def pages(data: bytes, wiki: _Wiki, is_too_large: bool) -> Iterator[Page]:
     """Yield a `Page` for each page in `data`, a part of a MediaWiki dump that consists of whole
-    pages. For a page that is not an article, such as a redirect or a talk page, its `data` is None.
+    pages. For a page that is not an article, such as a redirect, a talk page or an item of
+    Wikidata, its `data` is None.
     """
+    namespaces, hidden, converts = wiki
     start, revisions = 0, [0, *find_tags(data, b"<revision>")]
     for end in find_tags(data, _END):
         page_start, start = start, end + len(_END)
         if not (found := _title.search(data, page_start, end)):
             yield Page(MEDIAWIKI, "", b"", (), "damaged (it has no title)")
             continue
-        if data.find(b"<namespace ", page_start, found.start()) >= 0:
-            header = data[page_start : found.start()]
-            namespaces, hidden = _namespaces(header) or (namespaces, hidden)
+        if (header := data.find(b"<mediawiki", page_start, found.start())) >= 0:
+            namespaces, hidden, converts = _read_header(data[header : found.start()])
         if found[2]:
             is_article = found[2] == b"0"
         else:  # an old dump
             prefix, colon, _ = _unescape(found[1]).lower().partition(":")
             is_article = not (colon and prefix in namespaces)
         last_revision = max(found.end(), revisions[bisect(revisions, end) - 1])
-        if not is_article or data.find(b"<redirect", found.end(), last_revision) >= 0:
+        is_redirect = data.find(b"<redirect", found.end(), last_revision) >= 0
+        model = data.find(b"<model>", last_revision, end)
+        is_prose = model < 0 or data.startswith(_PROSE_MODELS, model)
+        if not is_article or is_redirect or not is_prose:
             yield _NO_ARTICLE
         elif is_too_large:
             yield Page(MEDIAWIKI, _unescape(found[1]), b"", (), KINDS[MEDIAWIKI].too_large)
         else:
-            yield Page(MEDIAWIKI, _unescape(found[1]), data[last_revision:end], hidden, "")
+            context = (hidden, converts)
+            yield Page(MEDIAWIKI, _unescape(found[1]), data[last_revision:end], context, "")
 
 
 # --- prose ---------------------------------------------------------------------------------------
 
 
-def page_text(data: bytes, option: str, *hidden: str) -> bytes:
+def page_text(data: bytes, option: str, hidden: _Names, converts: bool) -> bytes:
     """Return the prose of one revision of an article, without its wiki markup. `hidden` are this
-    wiki's names for the namespaces of files and categories, whose links are removed."""
+    wiki's names for the namespaces of files and categories, whose links are removed. `converts` is
+    True if the wiki uses the language converter."""
     start, end = data.find(b"<text"), data.rfind(b"</text>")
     if not 0 <= start < end:
         return b""
     source = unescape_xml(data[data.find(b">", start) + 1 : end])
     if source is None or not is_utf8(source):
-        source = _parse_text(data[start : data.find(b"</text>", start)] + b"</text>")
+        element = data[start : data.find(b"</text>", start)] + b"</text>"
+        source = _parse_text(charsets.to_utf8(element, option))
     if source[:9].upper() == b"#REDIRECT":  # old dumps do not mark them
         return b""
-    return strip_markup(source, hidden)
+    prose = strip_markup(source, hidden, converts)
+    parts, end = [], 0
+    for marker in find_tags(prose, _MARKER):  # only these few paragraphs are decoded
+        if marker >= end:
+            start, previous = prose.rfind(b"\n", 0, marker) + 1, end
+            end = prose.find(b"\n", marker) % (len(prose) + 1)
+            paragraph = separate_marks(prose[start:end].decode()).encode()
+            parts += (prose[previous:start], paragraph.replace(charsets.MALFORMED, b"\xff"))
+    return b"".join([*parts, prose[end:]])
 
 
 def _parse_text(element: bytes) -> bytes:
