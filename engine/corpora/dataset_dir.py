@@ -5,7 +5,7 @@ Texts are written to a staging directory next to the folder, and moved in by ren
 the program is killed, the folder is either unchanged or does not match its manifest, which the next
 run repairs. Files that are in no manifest are never changed.
 
-Names that begin with `_` or `.` are not input to a job, so the manifest can be next to the texts.
+Jobs skip `_source.json` and `_counts.tsv`, so these can be next to the texts.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def unknown_files(folder: str, known: set[str]) -> list[str]:
         present = os.listdir(folder)
     except FileNotFoundError:
         return []
-    return sorted(name for name in present if name[0] not in "._" and name not in known)
+    return sorted(name for name in {*present} - known - {MANIFEST, COUNTS} if name[0] != ".")
 
 
 @contextlib.contextmanager

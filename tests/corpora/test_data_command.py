@@ -45,9 +45,9 @@ def test_the_list_names_titles_authors_licences(capsys):
 
 def test_unknown_files_are_reported(tmp_path, capsys):
     data.main(["generate", "--out", str(tmp_path), "--size", "9000"])
-    (tmp_path / "mine.txt").write_text("mine")
+    (tmp_path / "_mine.txt").write_text("mine")
     data.main(["fetch", "--out", str(tmp_path)])
-    assert "also holds mine.txt" in capsys.readouterr().err
+    assert "also holds _mine.txt:" in capsys.readouterr().err
 
 
 def test_errors_are_raised_to_the_caller(tmp_path):
