@@ -54,11 +54,11 @@ def check_inputs(notes: Iterable[InputNote]) -> None:
             raise JobFailed(note.detail)
     for kind, what, flag in ((FIELD_FOUND, "text", "--field"), (GROUP_FOUND, "a value", "--by")):
         for name, count in by_kind[kind].items():
-            if not count.amount and (note := by_kind[FIELD_ABSENT].get(f"{kind} {name}")):
+            if not count.amount and (seen := by_kind[FIELD_ABSENT].get(f"{kind} {name}")):
                 can_go_on = kind == FIELD_FOUND and len(by_kind[kind]) == 1
                 raise JobFailed(
-                    f"No record has {what} in the field {name!r}: the record at {note.detail} of "
-                    f"{note.subject} has {note.names}; correct {flag}"
+                    f"No record has {what} in the field {name!r}: the record at {seen.detail} of "
+                    f"{seen.subject} has {seen.names}; correct {flag}"
                     f"{', or accept an empty result with --skip-unreadable' if can_go_on else ''}."
                 )
 

@@ -34,6 +34,7 @@ from engine.mapreduce.inputs.records.csv_syntax import (
     state_after,
 )
 from engine.mapreduce.inputs.records.field_reader import TEXT_TYPE, Extracted, FieldReader
+from engine.mapreduce.inputs.records.field_types import check_columns
 from engine.mapreduce.inputs.records.record_formats import RECORD_BYTES_MAX
 from engine.terminal import quote
 
@@ -116,7 +117,8 @@ class CsvReader(FieldReader):
                 f"`--csv-skip-lines {layout.lines_above + 1} "
                 f"--csv-columns {quote(','.join(layout.names))}`."
             )
-        self.check_columns(path, layout.names.__contains__, dict.fromkeys(layout.names, TEXT_TYPE))
+        types = dict.fromkeys(layout.names, TEXT_TYPE)
+        check_columns(self.reading, path, types.__contains__, types)
 
     def uses_returns(self, source: Source) -> bool:
         """Return whether lines end with carriage returns alone. For CSV, it is enough that the

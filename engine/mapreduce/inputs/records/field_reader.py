@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import re
 from array import array
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import accumulate
 from typing import Any
 
 from engine.kernels.fields import field_strings, join_fields
 from engine.mapreduce.inputs.blocks import Block, OnUnreadable, RecordReader
-from engine.mapreduce.inputs.file_types import FLAGS_THAT_LEAVE_OUT, UnreadableFile
 from engine.mapreduce.inputs.records.partitions import partitions_of
 
 Extracted = tuple[bytes, Sequence[int], int, int]
@@ -39,21 +38,6 @@ class FieldReader(RecordReader):
         return [
             name for name in (*field_names(self.reading.field), self.reading.group_field) if name
         ]
-
-    def check_columns(self, path: str, has: Callable[[str], bool], types: dict[str, str]) -> None:
-        """Raise UnreadableFile if a table has none of the columns of `--field`, or lacks that of
-        `--by`. `has` tests for a column, and `types` describes the table for the message."""
-        partitions, group = dict.fromkeys(partitions_of(path), TEXT_TYPE), self.reading.group_field
-        flags = {"--field": field_names(self.reading.field), "--by": [group] if group else []}
-        for flag, names in flags.items():
-            if names and not any(name in partitions or has(name) for name in names):
-                from engine.mapreduce.inputs.records.field_types import describe_types
-
-                reason = f"no column {' or '.join(map(repr, names))}"
-                found = describe_types(partitions | types, names)
-                advice = f"correct {flag}, or leave the file out with {FLAGS_THAT_LEAVE_OUT}"
-                message = f"{path} has {reason} that can be read: it has {found}; {advice}."
-                raise UnreadableFile(message, reason, name=path)
 
     def extract(
         self, block: Block, name: str, separator: bytes, as_label: bool

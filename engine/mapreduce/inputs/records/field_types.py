@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from engine.mapreduce.inputs.blocks import Block
-from engine.mapreduce.inputs.records.field_reader import TEXT_TYPE, field_path, is_index
+from engine.mapreduce.inputs.blocks import Block, Reading
+from engine.mapreduce.inputs.file_types import FLAGS_THAT_LEAVE_OUT, UnreadableFile
+from engine.mapreduce.inputs.records.field_reader import (
+    TEXT_TYPE,
+    field_names,
+    field_path,
+    is_index,
+)
 from engine.mapreduce.inputs.records.partitions import partitions_of
 from engine.terminal import quote
 
@@ -17,6 +23,24 @@ _TYPES = {"[": "a list", "{": "an object", "n": "null", "t": "a boolean", "f": "
 _BYTES_MAX = 1 << 20
 _DEPTH_MAX = 20
 _LISTED_MAX = 12
+
+
+def check_columns(
+    reading: Reading, path: str, has: Callable[[str], bool], types: dict[str, str]
+) -> None:
+    """Raise UnreadableFile if a table has none of the columns of `--field`, or lacks that of
+    `--by`. `has` tests for a column, and `types` describes the table for the message."""
+    partitions = dict.fromkeys(partitions_of(path), TEXT_TYPE)
+    for flag, option in (("--field", reading.field), ("--by", reading.group_field)):
+        names = field_names(option)
+        if option and not any(name in partitions or has(name) for name in names):
+            reason = f"no column {' or '.join(map(repr, names))}"
+            found = describe_types(partitions | types, names)
+            message = (
+                f"{path} has {reason} that can be read: it has {found}; correct {flag}, or leave "
+                f"the file out with {FLAGS_THAT_LEAVE_OUT}."
+            )
+            raise UnreadableFile(message, reason, name=path)
 
 
 def describe_record(reader: Any, block: Block, position: int, names: Sequence[str]) -> str:

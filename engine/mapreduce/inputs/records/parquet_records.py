@@ -29,6 +29,7 @@ from engine.kernels.parquet_pages import PageReader
 from engine.mapreduce.inputs.blocks import Block, Document, OnUnreadable, Reading
 from engine.mapreduce.inputs.file_types import DamagedFile, UnreadableFile
 from engine.mapreduce.inputs.records.field_reader import TEXT_TYPE, Extracted, FieldReader
+from engine.mapreduce.inputs.records.field_types import check_columns
 from engine.mapreduce.inputs.records.parquet_fields import (
     column_text,
     column_types,
@@ -142,7 +143,7 @@ class ParquetReader(FieldReader):
             cursor.select_fields(self.wanted)
             if cursor.rows:
                 has = partial(has_column, cursor.schema)
-                self.check_columns(document.path, has, dict(cursor.layout))
+                check_columns(self.reading, document.path, has, dict(cursor.layout))
         if self.reading.parquet_columns:
             self.columns |= dict.fromkeys(_column_paths(cursor.schema))
         return cursor
