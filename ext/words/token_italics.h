@@ -68,20 +68,29 @@ static const uint8_t *italics_start(const uint8_t *text, const uint8_t *last, co
     return is_phrase(first + 1, last) ? first : NULL;
 }
 
-/* Return the first underscore from `at` on that may close italics, or `end`. */
+typedef uint8_t italics_vector __attribute__((vector_size(16), aligned(1), may_alias));
+
+/* Mark the underscores among 16 bytes that may close italics. */
+static inline italics_vector may_close(const uint8_t *at) {
+    const italics_vector text = *(const italics_vector *)at, next = *(const italics_vector *)(at + 1);
+    return (italics_vector)((text == '_') & ((italics_vector)((next | 0x20) - 'a') >= 26) & (next != '_') &
+                            (*(const italics_vector *)(at - 1) != '_'));
+}
+
+/* Return the first underscore from `at` on that may close italics, or `end`. at[-1] is read too. */
 static inline const uint8_t *next_closing(const uint8_t *at, const uint8_t *end) {
-    typedef uint8_t vector __attribute__((vector_size(16), aligned(1), may_alias));
     while ((at = memchr(at, '_', (size_t)(end - at)))) {
+        if (end - at <= 65) return at;
         /* Where there is one underscore, there are often many, and a call for each is slow. */
-        for (int step = 0; step < 16 && end - at > 17; step++, at += 16) {
-            const vector text = *(const vector *)at, next = *(const vector *)(at + 1);
-            const vector found = (vector)((text == '_') & ((vector)((next | 0x20) - 'a') >= 26));
+        for (int step = 0; step < 16 && end - at > 65; step++, at += 64) {
+            const italics_vector found[4] = {may_close(at), may_close(at + 16), may_close(at + 32),
+                                             may_close(at + 48)};
+            const italics_vector any = found[0] | found[1] | found[2] | found[3];
             uint64_t halves[2];
-            memcpy(halves, &found, sizeof halves);
+            memcpy(halves, &any, sizeof halves);
             if (halves[0] | halves[1])
-                return at + (halves[0] ? __builtin_ctzll(halves[0]) : 64 + __builtin_ctzll(halves[1])) / 8;
+                return at + ((const uint8_t *)memchr(found, 0xFF, sizeof found) - (const uint8_t *)found);
         }
-        if (at < end && *at == '_') return at;
     }
     return end;
 }
@@ -91,7 +100,7 @@ static inline const uint8_t *next_closing(const uint8_t *at, const uint8_t *end)
 static int remove_italics(const uint8_t *text, const uint8_t *end, token_buffer *out) {
     const uint8_t *copied = text;
     out->used = 0;
-    for (const uint8_t *last = text; (last = next_closing(last, end)) < end; last++) {
+    for (const uint8_t *last = text; last < end && (last = next_closing(last + 1, end)) < end;) {
         const uint8_t *first = italics_start(text, last, end);
         if (!first || first < copied) continue;
         if (copied == text) buffer_room(out, (size_t)(end - text));

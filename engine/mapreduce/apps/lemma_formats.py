@@ -10,13 +10,15 @@ from itertools import chain, islice, repeat
 
 from engine.bounded_input import parse_json
 
-NAME_THE_COLUMNS = "name all columns in a first line, such as 'form,lemma' or 'lemma,form,tag'"
+_NAME_THE_COLUMNS = "name all columns in a first line, such as 'form,lemma' or 'lemma,form,tag'"
 _ARROWS = ("->", "=>")
 """Separators between a lemma and its forms in the lists of the program AntConc, as in `go -> goes
 went`."""
 _SEPARATORS = (*_ARROWS, "\t", ": ", ";", ",")
 """Texts that may separate the columns in a line of a list of lemmas. Spaces can do so too."""
 _SAMPLED_LINES, _HEADER_LINES = 1000, 5
+_CHECKED_ROWS = 100_000
+_FORMS_PER_LEMMA_MIN = 0.9
 _LEMMA_TITLES = {"lemma", "lemmas", "headword"}
 _FORM_TITLES = {"form", "forms", "token", "word", "wordform", "word form", "ortho"}
 _line = re.compile(r"(?m)^(?![^\S\n]*[#;]).*\S.*")
@@ -28,11 +30,10 @@ _INDENTS = (" ", "\t", ",", "\N{NO-BREAK SPACE}")
 Row = list[str]
 
 
-def parse_lemmas(text: str) -> tuple[Iterable[Row], bool]:
-    """Return the rows of a list of lemmas, and whether the list itself says which words are the
-    lemmas."""
+def parse_lemmas(text: str) -> Iterable[Row]:
+    """Return the rows of a list of lemmas in any format."""
     if re.match(r"\s*\{", text):
-        return _json_rows(text), True
+        return _json_rows(text)
     rest = (found[0] for found in _line.finditer(text))
     sample = list(islice(rest, _SAMPLED_LINES))
     lines, is_named = chain(sample, rest), False
@@ -45,15 +46,15 @@ def parse_lemmas(text: str) -> tuple[Iterable[Row], bool]:
             lines = chain(sample, rest)
             if titles[form_at[0]] != "forms":
                 cells = map(_cells, lines, repeat(_separator_of(sample)))
-                return _column_rows(cells, len(titles), form_at[0], lemma_at[0]), True
+                return _column_rows(cells, len(titles), form_at[0], lemma_at[0])
             break
     if _has_families(sample):
-        return _family_rows(lines), True
-    separator = _separator_of(sample)
-    is_named |= separator in _ARROWS
-    if not is_named:
-        _check_columns(list(_line_rows(sample, separator)))
-    return _line_rows(lines, separator), is_named
+        return _family_rows(lines)
+    rows = _line_rows(lines, separator := _separator_of(sample))
+    if is_named or separator in _ARROWS:
+        return rows
+    _check_columns(first := list(islice(rows, _CHECKED_ROWS)))
+    return chain(first, rows)
 
 
 def _json_rows(text: str) -> Iterator[Row]:
@@ -170,13 +171,16 @@ def _check_columns(rows: list[Row]) -> None:
     than a lemma and its forms."""
     rows = [row for row in ([*filter(None, row)] for row in rows) if len(row) > 1]
     if 2 * sum(row[0].isdigit() for row in rows) > len(rows):
-        raise ValueError(f"its first column has numbers instead of lemmas; {NAME_THE_COLUMNS}")
+        raise ValueError(f"its first column has numbers instead of lemmas; {_NAME_THE_COLUMNS}")
     if 2 * sum(any(map(str.isdigit, row[1:])) for row in rows) > len(rows):
-        raise ValueError(f"has a column of numbers; {NAME_THE_COLUMNS}")
+        raise ValueError(f"has a column of numbers; {_NAME_THE_COLUMNS}")
     if 2 * sum(" " in row[1] for row in rows) > len(rows):
         raise ValueError("has spaces in most forms; separate the forms by commas or tabs")
+    forms, lemmas = {form for row in rows for form in row[1:]}, {row[0] for row in rows}
+    if len(forms) < len(lemmas) * _FORMS_PER_LEMMA_MIN:
+        raise ValueError(f"its first column seems to have the forms; {_NAME_THE_COLUMNS}")
     if len(set(map(len, rows))) == 1 and len(rows[0]) > 2:
         for number, column in enumerate(islice(zip(*rows, strict=True), 1, None), 2):
             if 2 * len(set(column)) <= len(rows):
                 problem = f"its column {number} seems to have tags or lemmas"
-                raise ValueError(f"{problem}; {NAME_THE_COLUMNS}")
+                raise ValueError(f"{problem}; {_NAME_THE_COLUMNS}")

@@ -11,10 +11,10 @@ import re
 import zlib
 from collections.abc import Callable, Iterable
 from io import BytesIO
-from itertools import batched, islice
+from itertools import batched
 
 from engine.errors import UsageError
-from engine.mapreduce.apps.lemma_formats import NAME_THE_COLUMNS, Row, parse_lemmas
+from engine.mapreduce.apps.lemma_formats import Row, parse_lemmas
 from engine.mapreduce.apps.list_files import read_list_file
 from engine.mapreduce.apps.word_forms import with_straight_apostrophes
 
@@ -26,9 +26,6 @@ _FORM_BYTES, _LEMMA_BYTES = 90, 60
 """Memory of a form and of a lemma in the result of `unpack_lemmas`, apart from their letters."""
 _HEADER_BYTES = 8
 _BATCH_ROWS = 1024
-_CHECKED_ROWS = 100_000
-"""Number of rows at the start of a list by which the order of its columns is checked."""
-_FORMS_PER_LEMMA_MIN = 0.9
 _control = re.compile("[\0-\x08\x0b-\x1f]")
 
 
@@ -39,27 +36,13 @@ def read_lemmas(path: str, normalize: Callable[[str], str]) -> bytes:
     """
     text = read_list_file("--lemmas", path, BYTES_MAX, "a lemma and its forms in each line")
     try:
-        rows, is_named = parse_lemmas(text)
-        if not is_named:
-            _check_order(islice(parse_lemmas(text)[0], _CHECKED_ROWS))
-        packed = _pack(rows, normalize)
+        packed = _pack(parse_lemmas(text), normalize)
     except (ValueError, csv.Error) as error:
         raise UsageError(f"--lemmas {path}: {error}.") from error
     if len(packed) > _PACKED_BYTES_MAX:
         limit = f"{_PACKED_BYTES_MAX >> 20} MiB"
         raise UsageError(f"--lemmas {path}: exceeds {limit} even when compressed; shorten it.")
     return packed
-
-
-def _check_order(rows: Iterable[Row]) -> None:
-    """Raise ValueError if the first column evidently holds the forms instead of the lemmas."""
-    lemmas, forms = set[str](), set[str]()
-    for row in rows:
-        if any(row[1:]):
-            lemmas.add(row[0])
-            forms.update(row[1:])
-    if len(forms - {""}) < len(lemmas) * _FORMS_PER_LEMMA_MIN:
-        raise ValueError(f"its first column seems to have the forms; {NAME_THE_COLUMNS}")
 
 
 def _pack(rows: Iterable[Row], normalize: Callable[[str], str]) -> bytes:

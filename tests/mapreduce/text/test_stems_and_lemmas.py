@@ -212,6 +212,12 @@ def test_lemmas_keep_the_case_of_the_list_and_tell_nouns_from_verbs():
     assert count(text, lemmas=listed, stop_words=["haus", "der"]).total() == 6
 
 
+def test_list_may_begin_with_many_numerals():
+    listed = "".join(f"{number}\t{number}th\n" for number in range(1000))
+    listed += "".join(f"go{number}\twent{number}\n" for number in range(2000))
+    assert count(write("a.txt", "7th went7"), lemmas=write("list", listed)) == {"7": 1, "go7": 1}
+
+
 def test_turkish_stems_get_the_dotless_i():
     assert count(write("a.txt", "IŞIKLAR ışıklar"), stem="turkish") == {"ışık": 2}
 
