@@ -142,7 +142,7 @@ def page_text(data: bytes, option: str, hidden: _Names, converts: bool) -> bytes
     if source[:9].upper() == b"#REDIRECT":  # old dumps do not mark them
         return b""
     prose = strip_markup(source, hidden, converts)
-    parts, end = [], 0
+    parts, end = list[bytes](), 0
     for marker in find_tags(prose, _MARKER):  # only these few paragraphs are decoded
         if marker >= end:
             start, previous = prose.rfind(b"\n", 0, marker) + 1, end
