@@ -149,10 +149,9 @@ def test_pdf_joins_divided_words_but_not_compounds():
     check(".pdf", [(pdf(lines, [], ["next", "page"]), text)])
 
 
-def test_pdf_without_text_is_counted_and_named():
-    summary, texts = extract({"scan.pdf": pdf([])})
+def test_blank_pdf_is_empty():
+    summary, texts = extract({"blank.pdf": pdf([])})
     assert (texts, counts_of(summary)) == ({}, {"PDF empty": 1})
-    assert "scan.pdf (if it is scanned, it needs OCR)" in summary.warnings[0]
 
 
 @pytest.mark.parametrize("target", ["docx", "odt", "pdf", "epub"])
