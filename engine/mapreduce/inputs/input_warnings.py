@@ -6,15 +6,13 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from engine.errors import JobFailed
-from engine.mapreduce.inputs.input_files import AFTER_END, EDITIONS, NO_BYTES, NOT_SELECTED
+from engine.mapreduce.inputs.input_files import NOT_SELECTED
 from engine.mapreduce.messages import InputNote
 
 MALFORMED = "malformed"
 MEANINGLESS = "seems"
 """Prefix of the kinds of `InputNote` for a text whose word counts probably mean little, such as raw
 HTML. The warning reads "FILE seems to be `subject`, `detail`"."""
-_DETAILED = (EDITIONS, AFTER_END, NO_BYTES)
-"""The kinds of `InputNote` that carry the text of their warning in `detail`."""
 FIELD_FOUND, GROUP_FOUND = "field found", "group found"
 """Kinds of `InputNote` that count the records which have a field of `--field` or of `--by`. Their
 `path` is the field's name."""
@@ -36,9 +34,6 @@ def input_warnings(notes: Iterable[InputNote]) -> list[str]:
     the order of the input."""
     by_kind = _by_kind(notes)
     warnings = []
-    for kind in filter(by_kind.get, _DETAILED):
-        (note,), others = _documents(by_kind[kind], 1)
-        warnings.append(f"{note.path}{_more_files(others, ' (and {})')}: {note.detail}.")
     if empty := [name for name, note in by_kind[BATCH_FIELD].items() if name and not note.amount]:
         warnings.append(f"no JSON line has a value for {empty[0]!r}; check it in batch_columns.")
     return warnings
@@ -70,12 +65,6 @@ def _by_kind(notes: Iterable[InputNote]) -> dict[str, dict[str, InputNote]]:
     for note in notes:
         by_kind[note.kind][note.path] = add_notes(by_kind[note.kind].get(note.path), note)
     return by_kind
-
-
-def _more_files(count: int, frame: str) -> str:
-    if not count:
-        return ""
-    return frame.format(f"{count:,} more files" if count > 1 else f"{count} more file")
 
 
 def add_notes(first: InputNote | None, note: InputNote) -> InputNote:
