@@ -50,7 +50,8 @@ def pattern_of(shown: str) -> str:
     """Return a pattern for output, without what depends on the texts and on the machine."""
     shown = re.sub(r"(?m)^( +[\d,.]+){3}  \w+$", "0 0 0 …", shown)
     pattern = r"\s+".join(map(re.escape, re.sub(r"\d[\d,.]*", "0", shown).split()))
-    return re.sub("workers?", "workers?", pattern).replace("0", r"[\d,.]+").replace("…", ".*")
+    pattern = re.sub("workers?", "workers?", pattern).replace("0", r"[\d,.]+")
+    return pattern.replace(r"\s+…", "…").replace("…", ".*")
 
 
 def test_readme_is_short() -> None:
