@@ -6,6 +6,7 @@ from engine.bounded_input import over_limit, read_limited
 from engine.errors import UsageError, unreadable_file
 from engine.mapreduce.inputs.decoding.decompression import DamagedInput
 from engine.mapreduce.inputs.decoding.unpacking import Unpacker, open_data
+from engine.mapreduce.inputs.file_types import check_supported
 from engine.text_decoding import decode_text
 
 
@@ -28,6 +29,7 @@ def read_list_file(flag: str, path: str, bytes_max: int, content: str) -> str:
             data = found.source.read(left + 1)
             if (left := left - len(data)) < 0:
                 raise UsageError(f"{over_limit(name, None, bytes_max)}.")
+            check_supported(path, data)
             texts.append(decode_text(data, name))
     except DamagedInput as error:
         raise UsageError(f"{name}: is damaged ({error}); copy the file again.") from error

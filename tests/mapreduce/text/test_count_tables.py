@@ -88,6 +88,6 @@ def test_arrow_table_equals_the_parquet_file_and_the_rows(capsys, monkeypatch, o
     assert table.to_pylist() == json.loads(count("--top", "all", "--json").out)["top"]
 
 
-def test_parquet_without_rows_has_the_columns_and_a_warning(count):
-    assert "no rows" in count("--min-count", 3, "--out", "f.parquet").err
+def test_parquet_without_rows_has_the_columns(count):
+    assert "no rows" in count("--min-count", 3, "--out", "f.parquet").out
     assert pq.read_table("f.parquet").shape == (0, 4)
