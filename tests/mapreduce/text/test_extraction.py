@@ -79,15 +79,26 @@ def test_declared_charsets_are_used():
         ("<meta charset=hex>café".encode(), "café"),
         ("<p>café".encode("utf-16"), "café"),
         ("<p>café".encode("utf-8-sig"), "café"),
-        (f"<p>{russian}".encode("cp1251"), russian),
+        (f"<!--{' ' * 5000}--><meta charset=x-cp1251>{russian}".encode("cp1251"), russian),
+        ("<meta charset=hz-gb-2312>中文".encode("hz"), "中文"),
+        (b"<meta charset=utf-7>C++ a+b-c", "C++ a+b-c"),
         ('<?xml version="1.0" encoding="gb2312"?><html>中文</html>'.encode("gbk"), "中文"),
     ]
     check(".html", cases)
 
 
-def test_wrong_charset_is_a_warning_that_encoding_mends():
+def test_undeclared_encoding_is_not_guessed():
+    from engine.mapreduce.inputs.extraction.web_pages import html_text
+
+    page = "<p>El niño comió".encode("cp1252")
+    assert html_text(page, "").decode() == "El ni\ufdd1o comi\ufdd1"
+    assert html_text(page, "cp1252").decode() == "El niño comió"
+
+
+def test_wrong_charset_is_refused_unless_encoding_mends_it():
     files = {"a.html": b"<meta charset=utf-8>caf\xe9", "b.html": b"<meta charset=koi8-r>\xde"}
-    assert "a.html: 1 byte is not UTF-8" in extract(files)[0].warnings[0]
+    with pytest.raises(UsageError, match=r"a\.html.*--encoding"):
+        extract(files)
     summary, texts = extract(files, encoding="cp1252")
     assert (texts, summary.warnings) == ({"a.html": "café", "b.html": "ч"}, ())
 
@@ -225,7 +236,6 @@ def test_warc_decodes_responses_and_skips_what_is_no_text():
         response("script", b"var a", media_type="text/javascript"),
         response("missing", b"<p>Not found", status="404 Not Found"),
         response("mislabelled", PNG),
-        response("cut", pdf(["paper"])[:40], media_type="application/pdf"),
     ]
     summary, texts = extract({"crawl.warc.gz": b"".join(map(gzip.compress, crawl))})
     assert texts == {
@@ -237,8 +247,20 @@ def test_warc_decodes_responses_and_skips_what_is_no_text():
         "pdf": "paper",
         "resource": "saved",
     }
-    assert counts_of(summary) == {"WARC read": 7, "WARC skipped": 5}
-    assert "left out 2 documents without text: cut in " in summary.warnings[0]
+    assert (counts_of(summary), summary.warnings) == ({"WARC read": 7, "WARC skipped": 4}, ())
+
+
+@pytest.mark.parametrize(
+    "record",
+    [
+        response("cut", pdf(["paper"])[:40], media_type="application/pdf"),
+        response("packed", b"\x1f\x8b\x08" + bytes(20), "Content-Encoding: compress"),
+    ],
+    ids=["PDF", "encoding"],
+)
+def test_page_of_a_crawl_whose_text_cannot_be_read_is_refused(record):
+    with pytest.raises(UsageError, match=r"damaged.*--skip-unreadable"):
+        extract({"crawl.warc": record})
 
 
 @pytest.mark.parametrize("name", ["a.warc", "a.wet", "dump.xml"])

@@ -155,6 +155,10 @@ HTML = {
     "<span style='color:red; DISPLAY : none !important'>x<span>x</span>x</span>a": "a",
     "<span>a<span hidden><span title='<'>x</span>x</span>b</span>": "ab",
     "<b><span hidden>x</b>a": "a",
+    "<div hidden id=S:1f>a</div><div hidden id=S>x</div>": "a",
+    "<span><template shadowrootmode=open>a <slot name=s>x</slot><template>x</template> "
+    "<slot name=t>c</slot></template><b slot=s>b</b>x</span>": "a b c",
+    "<pre><code></code></pre><p>a\nb": "a b",
     "a<i style=visibility:hidden>x</i>b <figure hidden>x</figure>": "a b",
     "<p style='visibility:hidden'><b style='visibility:visible'>a</b>": "a",
     "<p hidden=until-found>a<p aria-hidden=true>b<p class=hidden title=' hidden '>c": "a\n\nb\n\nc",
@@ -470,9 +474,12 @@ def test_odt_gives_the_visible_words(body):
     assert odt_text(zipped(members), "") == ODT[body]
 
 
-@pytest.mark.parametrize(("shown", "hidden", "is_doubtful"), [(1, 1000, True), (200, 500, False)])
-def test_page_that_hides_nearly_all_of_its_text_has_a_warning(shown, hidden, is_doubtful):
-    page = f"<p>{'menu ' * shown}</p><div hidden>{'story ' * hidden}</div>"
+@pytest.mark.parametrize(
+    ("shown", "script", "is_partial"),
+    [(1, "<script>show()</script>", True), (1, "", False), (300, "<script></script>", False)],
+)
+def test_page_is_partial_if_a_script_may_reveal_nearly_all_its_text(shown, script, is_partial):
+    page = f"<p>{'menu ' * shown}</p><div hidden>{'story ' * 1000}</div>{script}"
     found = page_text(page.encode(), "")
-    assert isinstance(found, PartialText) == is_doubtful
-    assert (found.text if is_doubtful else found).split() == [b"menu"] * shown
+    assert isinstance(found, PartialText) == is_partial
+    assert (found.text if is_partial else found).split() == [b"menu"] * shown

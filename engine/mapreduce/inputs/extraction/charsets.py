@@ -1,94 +1,89 @@
-"""Detects and converts the encoding of documents that may declare it themselves, such as HTML and
-XML."""
+"""Converts documents that may declare their encoding, such as HTML, XML and mail, to UTF-8."""
 
 from __future__ import annotations
 
 import codecs
 import re
-from collections.abc import Callable
+from functools import lru_cache
 
-from engine.mapreduce.inputs.decoding.text_encodings import detect_encoding, is_all_utf8
-from engine.mapreduce.inputs.input_files import HEAD_BYTES
+from engine.mapreduce.inputs.decoding.text_encodings import is_all_utf8
+from engine.text_decoding import unicode_encoding
 
 WELL_FORMED = "well-formed"
 MALFORMED = "\ufdd1".encode()
 """Placeholder for bytes that cannot be decoded. It is a Unicode noncharacter, so it survives the
-parsers. After extraction it is replaced by an invalid byte, so that the job gives its usual warning
-about malformed text."""
+parsers. After extraction it is replaced by an invalid byte, which the job treats as in any text."""
 _HANDLER = "engine.malformed"
-_SUPERSETS = {
-    **dict.fromkeys(("ascii", "iso8859-1"), "cp1252"),
-    **dict.fromkeys(("gb2312", "gbk"), "gb18030"),
-    "shift_jis": "cp932",
-    "euc_kr": "cp949",
-    "big5": "big5hkscs",
-    "iso8859-9": "cp1254",
-    **dict.fromkeys(("tis-620", "iso8859-11"), "cp874"),
-}
-"""Maps a declared encoding to the superset that browsers use for it, because authors usually mean
-that one."""
-_LABELS = {"windows-874": "cp874", "x-sjis": "cp932", "windows-31j": "cp932", "x-gbk": "gbk"}
-_NOT_CHARSETS = ("utf-7", "utf-16", "utf-32", "idna", "punycode", "unicode", "raw", "undefined")
+_AS_IN_BROWSERS = {"gbk": "gb18030", "iso2022_jp": "iso2022_jp_ext"}
+_SEVEN_BITS = ("iso2022", "hz", "utf-7")
 _declaration = re.compile(
-    rb"""(?:<\?xml\s[^>]{0,100}?encoding|<meta\s[^>]{0,200}?charset)\s*=\s*["']?([\w.:-]+)""", re.I
+    rb"""<(?:\?xml\s[^>]{0,100}?encoding|meta\s[^>]{0,200}?charset)\s*=\s*["']?([\w.:-]+)""", re.I
 )
-
-
-def _declared(head: bytes, option: str, label: str = "") -> str:
-    """Return the encoding that is declared for a document that begins with `head`, or "".
-
-    `label`, the charset that the document's server has sent, takes precedence over a declaration in
-    the document. If these give nothing or UTF-8, the job's `--encoding` (`option`) applies, if it
-    is set.
-    """
-    found = _declaration.search(head, 0, HEAD_BYTES)
-    declared = _codec(label) or _codec(found[1].decode() if found else "")
-    if option and declared in ("", "utf-8"):
-        return option
-    return declared
 
 
 def encoding_of(data: bytes, option: str, label: str = "", *, is_whole: bool = True) -> str:
     """Return the encoding of a document: `WELL_FORMED` if it is valid UTF-8, else the name of a
     codec, or "" if it is unknown.
 
-    A byte-order mark and valid UTF-8 take precedence over a declared encoding, since converted
-    files often keep their old declaration. But for pure ASCII the declaration wins if `data` is not
-    the whole document, or has escape characters, as ISO-2022 does. `option` is the job's
-    `--encoding`, and `label` the charset that a server has sent.
+    UTF-8, UTF-16 and UTF-32 take precedence over any declaration, since converted files often keep
+    their old one. Next are `label`, the charset of a header of HTTP or mail; a declaration in the
+    document; and `option`, the job's `--encoding`.
     """
-    if (marked := detect_encoding(data[:HEAD_BYTES], "")) != "utf-8":
-        return marked
+    if (wide := unicode_encoding(data)) != "utf-8":
+        return wide
     if data.isascii():
-        is_certain = is_whole and b"\x1b" not in data  # with which ISO-2022 begins other scripts
-        return ("" if is_certain else _declared(data, option, label)) or WELL_FORMED
+        may_shift = option or label or 0x1B in data or b"~{" in data  # as ISO-2022 and HZ do
+        declared = _declared(data, option, label) if may_shift or not is_whole else ""
+        applies = declared.startswith(_SEVEN_BITS) or (declared and not is_whole)
+        return declared if applies else WELL_FORMED
     if is_all_utf8([data], is_whole=is_whole):
         return WELL_FORMED
     return "utf-8" if data.startswith(codecs.BOM_UTF8) else _declared(data, option, label)
 
 
+def _declared(data: bytes, option: str, label: str) -> str:
+    declared = _codec(label) if label else ""
+    if not declared and (found := _declaration.search(data)):
+        declared = _codec(found[1].decode())
+        if declared.startswith("utf"):  # UTF-16 could not be read as ASCII, and HTML bans UTF-7
+            declared = "utf-8"
+    return option if option and declared in ("", "utf-8") else declared
+
+
+@lru_cache
 def _codec(label: str) -> str:
-    try:
-        name = codecs.lookup(_LABELS.get(label.lower(), label)).name
-        b"a".decode(name, "ignore")  # LookupError for codecs of other kinds, such as "hex"
-    except LookupError, ValueError:
-        return ""
-    return "" if name.startswith(_NOT_CHARSETS) else _SUPERSETS.get(name, name)
+    """Return the codec for a label of the web, or else for one that Python knows, or ""."""
+    import webencodings  # type: ignore[import-untyped]
+
+    found = webencodings.lookup(label)
+    if found is None or found.name in ("replacement", "x-user-defined"):
+        try:
+            name = codecs.lookup(label).name
+            b"\xff".decode(name, _HANDLER)  # fails for codecs of other kinds, such as "hex"
+        except LookupError, ValueError:
+            return ""
+        if name.endswith("escape"):
+            return ""
+    else:
+        name = found.codec_info.name
+    return _AS_IN_BROWSERS.get(name, name)
 
 
-def to_utf8(
-    data: bytes, option: str, label: str = "", guess: Callable[[bytes], str] | None = None
-) -> bytes:
+def to_utf8(data: bytes, option: str, label: str = "") -> bytes:
     """Convert a document to UTF-8 without a byte-order mark. Bytes that cannot be decoded become
     the placeholder `MALFORMED`."""
-    encoding = encoding_of(data, option, label) or (guess(data) if guess else "utf-8")
-    if encoding != WELL_FORMED:
-        data = data.decode(encoding, _HANDLER).encode("utf-8", "replace")
+    if (encoding := encoding_of(data, option, label)) != WELL_FORMED:
+        data = data.decode(encoding or "utf-8", _HANDLER).encode("utf-8", "replace")
     return data.removeprefix(codecs.BOM_UTF8)
 
 
 def _mark(error: UnicodeError) -> tuple[str, int]:
     assert isinstance(error, UnicodeDecodeError), error
+    pair = error.object[error.start : error.start + 2]
+    # Windows and browsers know a row of circled numbers that Python has only in a later codec.
+    in_row = error.encoding.startswith(("iso2022_jp", "euc_jp")) and pair[0] & 0x7F == 0x2D
+    if in_row and (sign := bytes(byte | 0x80 for byte in pair).decode("euc_jis_2004", "ignore")):
+        return sign, error.start + 2
     return MALFORMED.decode(), error.end
 
 

@@ -29,6 +29,7 @@ _TEXT_TYPES = ("text/html", "application/xhtml+xml", "text/plain", "application/
 _BYTES_MAX = KINDS[WARC].bytes_max
 _HEADER_BYTES = 32 << 10
 _content_type = re.compile(rb"\n(?i:content-type):[ \t]*([^\r\n]*)")
+_is_encoded = re.compile(rb"(?:[^\r\n]++\r?\n)*?(?i:content-encoding: *+(?!identity|none)\w)").match
 _success = re.compile(rb"HTTP/[\d.]+ +2")
 
 
@@ -105,8 +106,7 @@ def record_text(
     """Return the text of one page of a web archive. With `is_http`, `data` is a whole HTTP
     response, and otherwise only its body.
 
-    Raises NoText if the page is damaged or has no text. The job then skips the page instead of
-    failing, since every crawl has such pages.
+    Raises NoText if the page has no text, and Refusal if its text cannot be read.
     """
     body = _http_body(data) if is_http else data
     found = re.search(r"""charset\s*=\s*["']?([\w.:-]+)""", media_type, re.I)
@@ -115,12 +115,11 @@ def record_text(
     if kind == kinds.PDF:
         from engine.mapreduce.inputs.extraction.pdf import pdf_text
 
-        try:
-            return pdf_text(body, option)
-        except (Refusal, RuntimeError) as error:
-            raise NoText(f"a PDF document that is {error}") from error
+        return pdf_text(body, option)
     if kind in kinds.WITHOUT_TEXT or file_types.is_packed("", body):
-        raise NoText("binary data" if "html" in media_type else "")
+        if is_http and media_type and data.endswith(body) and _is_encoded(data):
+            raise Refusal("a response whose content encoding is damaged or unsupported")
+        raise NoText
     if kind == kinds.HTML or "html" in media_type:
         from engine.mapreduce.inputs.extraction.web_pages import html_text
 
@@ -150,4 +149,4 @@ def _http_body(response: bytes) -> bytes:
             if len(body) > _BYTES_MAX:
                 raise Refusal(f"over the limit of {_BYTES_MAX >> 20} MiB when it is decoded")
             return body
-    raise NoText("not a response of HTTP")
+    raise Refusal("a damaged response of HTTP")

@@ -11,12 +11,11 @@ import re
 from typing import Any
 
 from resiliparse.extract.html2text import extract_plain_text
-from resiliparse.parse.encoding import detect_encoding
 from resiliparse.parse.html import HTMLTree
 
 from engine.kernels import html_tags
 from engine.kernels.html_tags import HINTED, LINE_END
-from engine.mapreduce.inputs.extraction import charsets
+from engine.mapreduce.inputs.extraction import charsets, shadow_roots
 from engine.mapreduce.inputs.extraction.divided_words import LINE_HYPHEN, join_divided_words
 from engine.mapreduce.inputs.extraction.kinds import PartialText
 from engine.mapreduce.inputs.extraction.note_marks import GAP, RAISED, RAISED_END, separate_marks
@@ -41,7 +40,7 @@ _rewriter = html_tags.TagRewriter(
     # It would join these blocks to the next word.
     | dict.fromkeys(("figure", "figcaption", "summary", "legend", "caption"), html_tags.BLOCK)
     # XHTML may have <script/>, and for a parser of HTML all that follows is inside.
-    | dict.fromkeys(("script", "style", "iframe", "text", *_SKIPPED), html_tags.KEEP),
+    | dict.fromkeys(("script", "style", "iframe", "text", "template", *_SKIPPED), html_tags.KEEP),
     [
         ("hidden", ""),
         *(("style", style) for style in _STYLES),
@@ -52,8 +51,12 @@ _rewriter = html_tags.TagRewriter(
 )
 _FRAME_BYTES_MAX = 2000
 """If fewer bytes of text than this are extracted from a web page, they may be only its menus. The
-page is then checked for text that is hidden until a script reveals it, which causes a warning."""
+page is then checked for text that is hidden until a script reveals it."""
 _may_hide = re.compile(rb"hidden|none").search
+_has_script = re.compile(rb"(?i)<script").search
+_streamed = re.compile(r"(?:.*[\W_])?S:[0-9a-f]+").fullmatch
+"""Matches the id of a part of a page that React sends hidden, and shows as soon as it arrives."""
+_empty_pre = re.compile(rb"<pre\b[^<>]*+></pre>")
 _declaration = re.compile(r"(?:^|;)\s*(display|visibility|vertical-align)\s*:\s*([\w-]+)")
 _line_hyphen = re.compile(rf"(?<=[^\W\d])[-\xad\u2010] *{LINE_END.decode()}+(?=\w)")
 _initial = re.compile(r"\W?[^\W\d]\W?")
@@ -61,13 +64,14 @@ _initial = re.compile(r"\W?[^\W\d]\W?")
 
 
 def page_text(data: bytes, option: str) -> bytes | PartialText:
-    """Return the text of an HTML page. It comes with a warning if nearly all of the page's text is
-    hidden, as on a page that a script reveals."""
+    """Return the text of an HTML file. It is partial if nearly all text is hidden and the page has
+    a script, since only a browser can tell whether that reveals the text."""
     text = html_text(data, option)
-    if len(text) < _FRAME_BYTES_MAX < len(data) and _may_hide(data):
+    if len(text) < _FRAME_BYTES_MAX < len(data) and _may_hide(data) and _has_script(data):
         whole = html_text(data, option, applies_attributes=False)
         if len(whole) > _FRAME_BYTES_MAX + 4 * len(text):
-            return PartialText(text, "most of it is hidden; if a browser shows it, save it there")
+            reason = "a page that hides most of its text until a script runs"
+            return PartialText(text, f"{reason}; save it from a browser")
     return text
 
 
@@ -75,11 +79,13 @@ def html_text(
     data: bytes, option: str, label: str = "", *, applies_attributes: bool = True
 ) -> bytes:
     """Return the text of an HTML page. `label` is the charset that the page's server has sent."""
-    source, names = _rewriter.rewrite(charsets.to_utf8(data, option, label, detect_encoding))
-    try:
-        tree = HTMLTree.parse_from_bytes(source, "utf-8")
-    except ValueError as error:  # any text is HTML, so this is the only cause
-        raise MemoryError from error
+    data = charsets.to_utf8(data, option, label)
+    source, names = _rewriter.rewrite(data)
+    if "template" in names and shadow_roots.has_root(data):
+        source, names = _rewriter.rewrite(shadow_roots.flattened(data, parse_page))
+    if "pre" in names:  # after an empty one, the library takes all text for preformatted
+        source = _empty_pre.sub(b"<div></div>", source)
+    tree = parse_page(source)
     if HINTED in names and applies_attributes:
         for node in _select(tree.document, f"body [{HINTED}]"):
             _apply_attributes(tree, node)
@@ -93,6 +99,14 @@ def html_text(
     blocks = map(bytes.strip, separate_marks(text).encode().replace(b"\t", b"\n").split(b"\n"))
     joined = b"\n\n".join(filter(None, blocks))
     return joined.replace(LINE_END, b"\n").strip() if LINE_END[0] in joined else joined
+
+
+def parse_page(source: bytes) -> Any:
+    """Return the tree of an HTML page in UTF-8."""
+    try:
+        return HTMLTree.parse_from_bytes(source, "utf-8")
+    except ValueError as error:  # any text is HTML, so this is the only cause
+        raise MemoryError from error
 
 
 def svg_text(data: bytes, option: str) -> bytes:
@@ -112,6 +126,7 @@ def _apply_attributes(tree: Any, node: Any) -> None:
     it is a drop cap, or set it apart if it is a footnote mark or superscript."""
     style = dict(_declaration.findall(node.getattr("style", "").lower()))
     is_hidden = node.hasattr("hidden") and node.getattr("hidden", "").lower() != "until-found"
+    is_hidden = is_hidden and not _streamed(node.getattr("id", ""))
     if style.get("display", "none" if is_hidden else "") == "none":
         node.remove()
         return
