@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.extraction import mail
-from engine.mapreduce.inputs.extraction.kinds import NoText, Refusal
+from engine.mapreduce.inputs.extraction.kinds import Refusal
 
 KERNELS = ()
 ROUNDS = 500
@@ -42,5 +42,5 @@ def check(data: bytes) -> None:
         messages = list(mail._cut(Source(data)))
     assert messages == mail._separator.split(b"\n" + data.removeprefix(b"\xef\xbb\xbf"))
     for message in messages:
-        with suppress(NoText, Refusal):
+        with suppress(Refusal):
             mail.mail_text(message, "")

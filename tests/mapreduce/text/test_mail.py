@@ -1,9 +1,7 @@
 """Mail, mailboxes and saved web pages give their bodies, within limits."""
 
 import gzip
-import json
 from base64 import encodebytes
-from pathlib import Path
 
 import pytest
 from mapreduce.text.sample_documents import counts_of, extract, mail, mbox, write
@@ -24,14 +22,6 @@ SIGNED = (
     "-----BEGIN PGP SIGNED MESSAGE-----\nHash: SHA1\n\nsigned\n"
     "-----BEGIN PGP SIGNATURE-----\n\niQEc+A\n-----END PGP SIGNATURE-----\n"
 )
-WITHOUT_PACKAGES = """
-import sys
-sys.modules.update(dict.fromkeys(["resiliparse", "pyromark"]))
-from engine.mapreduce.inputs.extraction import extractor, kinds
-kinds.KINDS["mail"] = kinds.KINDS["mail"]._replace(in_worker_bytes_max=1000)
-from engine_cmd.main import main
-sys.exit(main(sys.argv[1:]))
-"""
 
 
 @pytest.fixture(autouse=True)
@@ -84,6 +74,43 @@ BODIES = {
     "divided": (mail("mor \nning  \ntea", "text/plain; format=Flowed; DelSp=Yes"), "morning tea"),
     "signed": (mail(SIGNED), "signed"),
     "uuencoded": (mail("a\nbegin 644 b.gif\n#86)C\n`\nend\nb"), "a\n\nb"),
+    "comment": (mail(b"\xde", "text / plain (a; b); (c) charset=koi8-r (d)"), "ч"),
+    "no semicolon": (mail(b"<p>\xde", "text/html charset=koi8-r"), "ч"),
+    **{
+        f"encoding {spelling}": (mail("a=\nb", "text/plain", PRINTABLE + spelling), "ab")
+        for spelling in (";", "(comment)")
+    },
+    "folded": (b'Content-Type: multipart/mixed; boundary="a\n b"\n\n--a b\n\nc\n--a b--\n', "c"),
+    "enriched": (mail("<color><param>red</param>a</color> <<b", "text/enriched"), "a <b"),
+    "markdown": (mail("[a](b)", "text/markdown"), "a"),
+    "xml": (mail("<a>b</a>", "text/xml"), "b"),
+    "other text": (mixed(mail("a", "text/x-diff"), mail("BEGIN:VCARD", "text/vcard")), "a"),
+    **{
+        label: (mail(text.encode(codec), f"text/plain; charset={label}"), text)
+        for label, codec, text in [
+            ("hz-gb-2312", "hz", "中文"),
+            ("iso-2022-kr", "iso2022_kr", "안녕"),
+            ("windows-949", "cp949", "똠"),
+            ("x-mac-roman", "mac_roman", "café"),
+            ("csISO2022JP", "iso2022_jp_ext", "ﾒｰﾙ"),
+            ("cp850", "cp850", "café"),
+        ]
+    },
+    "circled": (mail(b"\x1b$B-!F|\x1b(B", "text/plain; charset=iso-2022-jp"), "①日"),
+    "not ascii": (mail(b"\xde", "text/plain; charset=us-ascii"), "\ufdd1"),
+    "export": (b"From a\n>From - Sat Apr 12 2025\n" + mail("YQ==", "text/plain", BASE64), "a"),
+    "base64 in runs": (mail("YQ==\nYg\n-- \nA list's footer", "text/plain", BASE64), "ab"),
+    "faulty header": (b"Subject: a\nb\nContent-Type : text/html\n\n<p>c", "c"),
+    "no blank line": (b"Subject: a\nb c\n\nd", "b c\n\nd"),
+    "no parts": (mail("a", "multipart/mixed; boundary=b"), "a"),
+    "damaged alternative": (
+        alternative(mail("a" * 200), mail("Y", "text/html", BASE64)),
+        "a" * 200,
+    ),
+    "shadow root": (
+        mail('<p><template shadowmode="open">a <slot>no</slot></template>b', "text/html"),
+        "a b",
+    ),
     "saved page": (
         mail([mail("<p>a", "text/html"), mail("p{}", "text/css"), PICTURE], "multipart/related"),
         "a",
@@ -97,24 +124,28 @@ def test_message_gives_its_body(name):
     assert reader.mail_text(data, "") == text.encode()
 
 
-def test_encrypted_and_damaged_messages_are_named_also_as_inputs():
-    files = {
-        "mime.eml": SECRET,
-        "smime.eml": mail("MIAG", "application/pkcs7-mime", BASE64, ATTACHED),
-        "inline.eml": mail(CIPHER),
-        "partly.eml": mixed(mail("a"), SECRET),
-        "boundary.eml": mail("a", "multipart/mixed; boundary=b"),
-        "header.eml": b"Subject: a\nb\nContent-Type: text/html\n\n<p>",
-        "two.eml": mixed(mail("a")) + mail("word " * 500),
-    }
-    summary, texts = extract(files, *(f"in/{name}" for name in files))
-    assert {Path(one["name"]).stem: one["reason"] for one in summary.notes["named_documents"]} == {
-        **dict.fromkeys(("mime", "smime", "inline"), "an encrypted mail"),
-        **dict.fromkeys(("boundary", "header"), "its MIME structure is damaged"),
-        "partly": "a part of it is encrypted",
-        "two": "text after the end of the mail was left out",
-    }
-    assert texts["partly.eml"] == "a"
+@pytest.mark.parametrize(
+    ("data", "reason"),
+    [
+        (SECRET, "an encrypted mail"),
+        (mail(CIPHER), "an encrypted mail"),
+        (mail("MIAG", "application/pkcs7-mime", BASE64, ATTACHED), "S/MIME"),
+        (mail(mail("a"), "message/partial; number=1"), "a fragment"),
+        (mail(b"--c\n" + mail("a"), "multipart/mixed; boundary=b"), "damaged MIME structure"),
+        (mail("YWJjZ", "text/plain", BASE64), "damaged base64"),
+        (mail("a", "text/plain", "Content-Transfer-Encoding: x-gzip64"), "x-gzip64"),
+    ],
+    ids=range(7),
+)
+def test_text_that_cannot_be_read_is_refused(data, reason):
+    with pytest.raises(Refusal, match=reason):
+        reader.mail_text(data, "")
+    partial = reader.mail_text(mixed(mail("a"), data), "")
+    assert (partial.text, reason in partial.reason) == (b"a", True)
+
+
+def test_second_message_after_the_last_part_is_not_lost_silently():
+    assert "after its last" in reader.mail_text(mixed(mail("a")) + mail("word " * 500), "").reason
 
 
 @pytest.mark.parametrize(
@@ -143,11 +174,16 @@ def test_mail_is_recognized_by_its_headers_and_prose_is_not(name, head, kind):
 def test_each_message_of_a_mailbox_is_a_document():
     body = "a\n\nFrom here on\nNote: b\n>From c\n>>From d"
     deleted = b"X-Mozilla-Status: 0009\n" + mail("deleted")
-    box = mbox(mail(body), deleted, SECRET, mixed(mail("e")))
+    box = mbox(mail(body), deleted, mail("f"), mixed(mail("e")))
     summary, texts = extract({"Inbox.gz": gzip.compress(box)}, "in/Inbox.gz")
-    assert texts == {"Inbox.gz/1": body.replace("\n>", "\n"), "Inbox.gz/4": "e"}
-    assert counts_of(summary) == {"mail read": 2, "mail skipped": 2}
-    assert "Inbox.gz/3 in " in summary.warnings[0]
+    assert texts == {"Inbox.gz/1": body.replace("\n>", "\n"), "Inbox.gz/3": "f", "Inbox.gz/4": "e"}
+    assert counts_of(summary) == {"mail read": 3, "mail skipped": 1}
+
+
+@pytest.mark.parametrize("line", [b"From ", b"From -", b"From a@example.org 2026-01-05"])
+def test_messages_are_separated_before_any_header(line):
+    box = b"%b\nARC-Seal: a\n\nFrom Alice\nPS: b\n\n" % line * 2
+    assert len(list(reader.messages(Source(box)))) == 2
 
 
 @pytest.mark.parametrize("end", [b"\r\n", b"\r"])
@@ -164,12 +200,10 @@ def test_mailbox_is_cut_wherever_its_pieces_end(piece_bytes, monkeypatch):
     assert [page.data.rstrip(b"\n") for page in pages] == [one.rstrip(b"\n") for one in sent]
 
 
-def test_message_over_the_limit_is_left_out_of_a_named_mailbox(monkeypatch):
+def test_message_over_the_limit_does_not_hide_the_next(monkeypatch):
     monkeypatch.setitem(kinds.KINDS, "mail", kinds.KINDS["mail"]._replace(bytes_max=1 << 20))
-    box = mbox(mail("a"), mail("word " * 300_000), mail("b"))
-    summary, texts = extract({"a.mbox": box}, "in/a.mbox")
-    assert texts == {"a.mbox/1": "a", "a.mbox/3": "b"}
-    assert "(over the limit of 1 MiB)" in summary.warnings[0]
+    pages = reader.messages(Source(mbox(mail("a"), mail("word " * 300_000), mail("b"))))
+    assert [page.refusal for page in pages] == ["", "over the limit of 1 MiB", ""]
 
 
 def test_mailboxes_with_one_name_have_different_documents():
@@ -209,13 +243,9 @@ def test_many_headers_and_many_parts_stay_within_the_limit_of_time():
     assert extract({"a.eml": data})[1]["a.eml"].count("word") == 10_000
 
 
-def test_mail_and_markdown_are_counted_without_packages():
-    page = mail("<style>p{}</style><p>caf&eacute;", "text/html")
-    write({"a.eml": mail("tea"), "b.eml": page, "README.md": "[milk](sugar)"})
-    ran = engine("count", "in", "--on", "inline", "--json", code=WITHOUT_PACKAGES)
-    assert (ran.code, json.loads(ran.out)["words"]) == (0, 4)
-    markdown, html = json.loads(ran.out)["warnings"]
-    assert "README.md seems to be Markdown" in markdown
-    assert "pyromark>=" in markdown
-    assert "b.eml (its HTML was only stripped of tags" in html
-    assert "resiliparse>=" in html
+def test_only_mail_in_html_needs_the_extra(monkeypatch):
+    monkeypatch.setattr(kinds, "missing_package", lambda kind: "resiliparse")
+    page = mail("<p>a", "text/html")
+    assert reader.mail_text(alternative(mail("a"), page), "") == b"a"
+    with pytest.raises(Refusal, match=r"extra text .* install .*resiliparse>="):
+        reader.mail_text(page, "")
