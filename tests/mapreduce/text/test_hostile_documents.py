@@ -27,7 +27,10 @@ from mapreduce.text.sample_documents import (
 from support import engine
 
 from engine.errors import UsageError
+from engine.mapreduce.inputs.blocks import Document, Reading
+from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.extraction import extractor, process
+from engine.mapreduce.inputs.extraction.extractor import Extractor
 from engine.mapreduce.inputs.extraction.kinds import Refusal
 
 pytestmark = pytest.mark.processes
@@ -71,7 +74,7 @@ HOSTILE = {
     "bomb.pptx": (lambda: with_size(pptx(""), 1 << 31), "256 MiB when it is unpacked"),
     "deep.eml": (lambda: mail("", "message/rfc822") * 100, "40 parts inside each other"),
     "bomb.eml.gz": (lambda: gzipped(mail(""), 4000), "limit of 64 MiB"),
-    "line.md.gz": (lambda: gzipped(b"", 4000), "64 MiB for one line"),
+    "line.md.gz": (lambda: gzipped(b"", 4000), "64 MiB for one block"),
     "deep.xml": (lambda: "<a>" * 100_000, "1,000 elements inside each other"),
     "bomb.docx": (lambda: with_size(docx(""), 1 << 31), "256 MiB when it is unpacked"),
     "understated.docx": (lambda: with_size(docx(" " * MB), 10), "damaged"),
@@ -174,3 +177,13 @@ def test_nothing_that_a_document_names_is_opened():
         server.setblocking(False)
         with pytest.raises(BlockingIOError):
             server.accept()
+
+
+def test_document_of_a_known_size_over_the_limit_is_not_read():
+    with open("a.pdf", "w+b") as file:
+        file.truncate(520 << 20)
+        document = Document("a.pdf", "a.pdf", "", "", "", "", (), "PDF")
+        source = Source(b"", iter(lambda: file.read(1 << 20), b""))
+        with pytest.raises(UsageError, match="over the limit of 512 MiB"):
+            list(Extractor(Reading("lines")).cut(document, source, print, lambda: file))
+        assert file.tell() < 20 << 20

@@ -1,17 +1,15 @@
 """Markdown gives the text that its rendered page shows, at any size."""
 
 import gzip
-from pathlib import Path
+from random import Random
 
 import pytest
-from mapreduce.input_jobs import Killed, run_until_killed
-from mapreduce.text.sample_documents import counts_of, extract, write, zipped
+from mapreduce.text.sample_documents import counts_of, extract, zipped
 from support import import_or_skip
 
-from engine.mapreduce.client import Request, run
-from engine.mapreduce.execution.executor import Executor
 from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.extraction import extractor, kinds, markdown_sections
+from engine.mapreduce.inputs.extraction.process import function_of
 
 import_or_skip("pyromark", "text")
 pytestmark = pytest.mark.processes
@@ -31,6 +29,42 @@ CASES = {
     "placeholders": ("use <option> or <title> here\n\nnext", "use or here\n\nnext"),
     "logo": ('<svg width="1"></svg>\n\n[a](b)', "a"),
     "wiki": ("[[a]] [[b|c]]", "a c"),
+    "braces": (
+        "# GET /a/{id}\n## Set {b, c}\n## d { #e .f g=h }",
+        "GET /a/{id}\n\nSet {b, c}\n\nd",
+    ),
+    "attributes": ("[a](b){target=c} d\n{: .e}\n\n::: {.f}\ng\n:::", "a d\n\ng"),
+    "any key": ("---\nlast updated: a\n---\nb", "b"),
+    "late key": ("---\n\n# a\nb: c\n---\nd", "d"),
+    "modules": (
+        'import A, {\n  b\n} from "c";\nimport "d"\n\nexport const e = {\n  f: 1,\n\n}\n\ng',
+        "g",
+    ),
+    "trade": ("import duties\n\nexport default rates", "import duties\n\nexport default rates"),
+    "mdx": ("a{/* b\n\n# c */}d <E f={{g: [1]}}\n  h='i'>j</E>", "a d j"),
+    "formulas": ("a$b $\\frac{c}{d}$,$$e$$f $n$th\n\n$$\n- g\n$$\nh", "a$b ,f th\n\nh"),
+    **{
+        f"prices {number}": (text, text)
+        for number, text in enumerate(
+            ("$5 and $10", "$5-$10", "US$5 or 10$", "a ($) b ($)", "$A/$B", '"$$" or "$$$"')
+        )
+    },
+    "liquid": ("{% if a %}[b]({{ c }}/d){% comment %}\n\ne{% endcomment %}f{% endif %}", "b f"),
+    "raw": ("{% raw %}{{ a }}{% endraw %}", "{{ a }}"),
+    "hugo": ('{{< a b="c" >}}[d]({{< ref "e" >}}){{% /f %}}', "d"),
+    "highlighted": ("{% highlight c %}\n[a](b)\n\n<c>_d_\n{% endhighlight %}", "[a](b) <c>_d_"),
+    "unclosed": ("a {/* b {% comment %} {{ c", "a {/* b {% comment %} {{ c"),
+    "tabs": (
+        '=== "a"\n\n    [b](c) $d$\n\n    !!! note\n        [e](f)\n\n            [g](h)',
+        "a\n\nb\n\ne\n\n[g](h)",
+    ),
+    "syntax in code": (
+        "`$a$ {{` b `}}`\n\n```\n\nimport 'c'\n!!! d\n    {/* e */}\n```",
+        "$a$ {{ b }}\n\n\nimport 'c'\n!!! d\n    {/* e */}",
+    ),
+    "empty code": ("```\n```\na\nb", "a b"),
+    "script and placeholder": ("a <script> b\n\n<script>\nc\n</script>", "a b"),
+    "long addresses": ("[a][b] " * 20 + f"\n\n[b]: {'c' * 10_000}", " ".join("a" * 20)),
 }
 
 
@@ -67,24 +101,78 @@ def test_large_document_has_the_same_words_in_sections(size, monkeypatch):
     assert counts_of(summary) == {"Markdown read": 1}
 
 
-def test_line_over_the_limit_is_refused(monkeypatch):
+BLOCKS = (
+    *(source for source, _ in CASES.values()),
+    "<table>\n" + "<tr><td>one</td><td>two</td></tr>\n\n" * 5 + "</table>",
+    "<!--\n" + "a draft\n\n" * 5 + "-->",
+    "<script>\n" + "var a;\n\n" * 5 + "</script>",
+    "<div hidden>\n\n" + "a\n\n" * 9 + "</div>",
+    "<video>\n\n" + "a\n\n" * 9 + "</video>",
+    "<div>a\n\n<b>\nb\n\n<b>\nc</b></b></div>",
+    "<table>\n<b>\n\na\n\nb\n<tr><td>c<td>d</table></b>",
+    "$$\n- a\n$$\n2. b\nc",
+    "[z]: /a\n2. b\nc",
+    "- top\n\n" + "    - [a](https://b.org)\n\n" * 5,
+    "|a|b|\n|-|-|\n" + "|c|`d|e`|f|\n" * 5,
+    "~~~\n" + "[a](b)\n  c\n" * 5 + "\nd\n~~~",
+    "a[i][j] [b][Far  Away] ![c] d[^far] e[^none]\n\n> [f][far\n> away]",
+    "[far away]: /g\n[c]: /h 'i\nj'\n\n[^far]: k\n\n    l",
+)
+
+
+def in_sections(data, size, option=""):
+    """Return the text of a document that is cut, and the size of its largest section."""
+    sizes = []
+
+    def call(function, section, arguments):
+        sizes.append(len(section))
+        return function_of(function)(section, *arguments)
+
+    texts = markdown_sections.section_texts(Source(data), option, size, call, ".", "a.md")
+    return b"".join(texts), max(sizes)
+
+
+def paragraphs(text):
+    return [one.split() for one in text.split(b"\n\n") if one.strip()]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_text_does_not_depend_on_the_cuts(seed):
+    from engine.mapreduce.inputs.extraction.markdown import markdown_text
+
+    random = Random(seed)
+    data = "\n\n".join(random.sample(BLOCKS, 25)).encode()
+    assert paragraphs(in_sections(data, 1 + 3 * seed)[0]) == paragraphs(markdown_text(data, ""))
+
+
+@pytest.mark.parametrize(
+    ("start", "line"),
+    [
+        ("", "- a\n"),
+        ("```\n", "a\n"),
+        ("|a|\n|-|\n", "|a|\n"),
+        ("<table>\n", "<tr><td>a</td></tr>\n\n"),
+        ("<div>\n\nuse <option> here\n\n", "a\r\n\r\n"),
+    ],
+)
+def test_long_block_is_cut_too(start, line):
+    text, largest = in_sections((start + line * 500).encode(), 100)
+    assert (text.split().count(b"a") >= 500, largest < 300) == (True, True)
+
+
+def test_all_sections_have_one_encoding():
+    data = ("Ã©\n\n" * 100_000 + "é").encode("cp1252")
+    assert set(in_sections(data, 1 << 18, "cp1252")[0].decode().split()) == {"Ã©", "é"}
+
+
+@pytest.mark.parametrize("data", [b"a " * 1000, b"a\n" * 1000, b"<!--\n\n" + b"a\n\n" * 1000])
+def test_block_over_the_limit_is_refused(data, monkeypatch):
     monkeypatch.setitem(kinds.KINDS, "Markdown", kinds.KINDS["Markdown"]._replace(bytes_max=100))
-    with pytest.raises(kinds.Refusal, match="for one line"):
-        list(markdown_sections.sections(Source(b"a " * 1000), 10))
+    with pytest.raises(kinds.Refusal, match="for one block"):
+        in_sections(data, 10)
 
 
-def die(*_, **__):
-    raise Killed
-
-
-def test_killed_job_that_took_markdown_for_plain_text_starts_over(capfd):
-    write({"a.md": "[a](b)"})
-    options = (("extract", "yes"),)
-    request = Request("wordcount", ("in",), "out", on="inline", reducers=1, options=options)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(kinds, "missing_package", lambda kind: "pyromark")
-        patch.setattr(Executor, "reduce", die)
-        run_until_killed(request)
-    run(request._replace(resume=True))
-    assert Path("out/mr-out-0").read_text() == "a 1\n"
-    assert "the job starts over, since" in capfd.readouterr().err
+def test_labels_over_the_limit_are_refused(monkeypatch):
+    monkeypatch.setattr(markdown_sections, "LABEL_BYTES_MAX", 1000)
+    with pytest.raises(kinds.Refusal, match="for the labels"):
+        in_sections(b"".join(b"a\n\n[%d]: b\n\n" % number for number in range(10)), 10)

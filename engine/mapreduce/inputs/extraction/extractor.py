@@ -6,6 +6,7 @@ cutting, and leaves the slow extraction to other workers.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -20,6 +21,7 @@ from engine.mapreduce.inputs.extraction.kinds import KINDS, NoText, Page, Partia
 from engine.mapreduce.inputs.extraction.process import ExtractionProcess, ProcessKilled, function_of
 from engine.mapreduce.inputs.file_types import UnreadableFile
 from engine.mapreduce.messages import InputNote
+from engine.static_typing import BinaryIO
 
 RAW_BYTES_MAX = 16 << 20
 """A document up to this size, such as a PDF in an archive, can be passed to another worker, which
@@ -31,6 +33,7 @@ decompresses it. Rendering a table can take 300 times its size in memory."""
 _RETRIES = 2
 
 Note = Callable[[InputNote], object]
+type Opener = Callable[[], BinaryIO | None]
 
 
 class Extractor:
@@ -39,6 +42,7 @@ class Extractor:
 
     def __init__(self, reading: Reading) -> None:
         self._encoding, self._skips = reading.encoding, reading.selection.skips_unreadable
+        self._scratch = reading.scratch
         self._process = ExtractionProcess(reading.beat)
 
     def close(self) -> None:
@@ -46,7 +50,7 @@ class Extractor:
         self._process.close()
 
     def cut(
-        self, document: Document, source: Source, note: Note
+        self, document: Document, source: Source, note: Note, random_access: Opener | None = None
     ) -> Iterator[Block | Source | None]:
         """Cut a file into its documents, so that their text can be extracted later, perhaps by
         other workers. Most files are one document, but a dump, such as Wikipedia's, has many pages.
@@ -57,6 +61,8 @@ class Extractor:
         * a `Source` with the text, which is extracted at once if the document is too large for a
           block;
         * None for a page of a dump that was skipped.
+
+        `random_access` is that of `OpenInput`. With it, a file over its limit is refused at once.
         """
         path, kind = document.path, document.kind
         if kind in kinds.WITHOUT_TEXT:
@@ -70,13 +76,15 @@ class Extractor:
         elif KINDS[kind].cut:
             yield from self._cut_dump(document, source, note)
         elif KINDS[kind].sections and len(source.fill(SECTION_BYTES + 1)) > SECTION_BYTES:
-            yield Source(b"", _stream(document, self._section_texts(kind, source), note))
+            yield Source(b"", _stream(document, self._section_texts(document, source), note))
         elif len(data := source.fill(RAW_BYTES_MAX + 1)) <= RAW_BYTES_MAX:
             yield _raw_block(document, data)
         elif kind == kinds.XML:
             from engine.mapreduce.inputs.extraction.xml_text import stream_text
 
             yield Source(b"", _stream(document, stream_text(source, self._encoding), note))
+        elif random_access and _size(random_access()) > KINDS[kind].bytes_max:
+            raise _refused(document, Refusal(KINDS[kind].too_large))
         elif text := self._text(document, source, note):
             yield Source(text)
 
@@ -109,14 +117,17 @@ class Extractor:
         if skipped:
             note(count_note(dump.kind, SKIPPED, skipped))
 
-    def _section_texts(self, kind: str, source: Source) -> Iterator[bytes]:
-        separator = b""
-        for index, data in enumerate(function_of(KINDS[kind].sections)(source, SECTION_BYTES)):
-            text = _retry(partial(self._process.extract, kind, [data], (self._encoding, index)))
+    def _section_texts(self, document: Document, source: Source) -> Iterator[bytes]:
+        def extract(function: str, data: bytes, arguments: tuple[object, ...]) -> bytes:
+            text = _retry(
+                partial(self._process.extract, document.kind, [data], arguments, function)
+            )
             assert isinstance(text, bytes), text
-            if text:
-                yield separator + text
-                separator = b"\n\n"
+            return text
+
+        yield from function_of(KINDS[document.kind].sections)(
+            source, self._encoding, SECTION_BYTES, extract, self._scratch, document.path
+        )
 
     def text_of(self, block: Block, note: Note) -> bytes:
         """Extract the text of the raw document in a block. If it has no text, report that to
@@ -139,16 +150,16 @@ class Extractor:
                 text = self._process.extract(kind, pieces, arguments)
             else:
                 text = b"".join(pieces)
+            if isinstance(text, PartialText) and not self._skips:
+                raise Refusal(text.reason)
         except Refusal as error:
+            if not self._skips:  # the job ends
+                self.close()
             raise _refused(document, error) from error
-        except NoText as error:
+        except NoText:
             note(count_note(kind, SKIPPED))
-            if reason := str(error):
-                note(InputNote(NO_TEXT, _shown(document), 1, detail=reason))
             return b""
         if isinstance(text, PartialText):
-            if not self._skips:
-                raise _refused(document, Refusal(text.reason))
             note(InputNote(PARTLY_READ, _shown(document), 1, detail=text.reason))
             assert isinstance(text.text, bytes), text  # the process has encoded it
             text = text.text
@@ -156,6 +167,15 @@ class Extractor:
             return text
         _note_empty(document, note)
         return b""
+
+
+def _size(file: BinaryIO | None) -> int:
+    """Return the size of a file, or 0 without one. Its position stays as it is."""
+    if file is None:
+        return 0
+    position, size = file.tell(), file.seek(0, os.SEEK_END)
+    file.seek(position)
+    return size
 
 
 def _stream(document: Document, pieces: Iterable[bytes], note: Note) -> Iterator[bytes]:

@@ -44,8 +44,7 @@ class Kind(Record):
     that cuts it into `Bundle`s of several documents each. The function that the field `cut` names
     then separates the documents of each bundle."""
     sections: str = ""
-    """Name of the function that cuts a large document into sections. The function `extract` is then
-    called for each section, with its index."""
+    """Name of the function that yields the text of a large document section by section."""
     in_worker_bytes_max: int = -1
     """Documents up to this size are parsed in the worker itself. Larger ones are parsed in a helper
     process, whose time and memory are limited."""
@@ -77,7 +76,7 @@ KINDS = {
         "markdown:markdown_text",
         ("pyromark", "resiliparse"),
         5,
-        sections="markdown_sections:sections",
+        sections="markdown_sections:section_texts",
     ),
     NOTEBOOK: Kind("notebook:notebook_text", ("pyromark", "resiliparse"), 10, _WITH_PICTURES),
     LATEX: Kind(""),  # see `check_installed`

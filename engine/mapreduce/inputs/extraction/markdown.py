@@ -6,70 +6,71 @@ The dialect is CommonMark with the usual extensions, such as tables and footnote
 from __future__ import annotations
 
 import re
-from collections import Counter
-
-from pyromark import Markdown, Options
-from pyromark.event import BrokenLink
+from collections.abc import Iterable
 
 from engine.mapreduce.inputs.extraction import charsets
+from engine.mapreduce.inputs.extraction.markdown_extensions import (
+    HIDING_TAGS,
+    PARSER,
+    edited,
+    edits,
+    front_matter,
+)
+from engine.mapreduce.inputs.extraction.note_marks import GAP
 from engine.mapreduce.inputs.extraction.web_pages import html_text
 
-_OPTIONS = (
-    Options.ENABLE_TABLES
-    | Options.ENABLE_FOOTNOTES
-    | Options.ENABLE_STRIKETHROUGH
-    | Options.ENABLE_TASKLISTS
-    | Options.ENABLE_HEADING_ATTRIBUTES
-    | Options.ENABLE_GFM
-    | Options.ENABLE_WIKILINKS
-)
-"""The Markdown extensions that are enabled. The one for front matter is not, because it would also
-drop ordinary text between two horizontal rules."""
-_front_matter = re.compile(
-    r"""(?: ---[ \t]*\n (?:\#[^\n]*\n)*+ ["']?[\w-]+["']?:\s .*? (?<=\n)(?:---|\.\.\.)  # YAML
-          | \+\+\+[ \t]*\n .*? (?<=\n)\+\+\+  # TOML
-        ) [ \t]*(?:\n|\Z)""",
-    re.DOTALL | re.VERBOSE,
-)
 _without_words = re.compile(
-    r"""<(?:sup\ class="footnote-[a-z-]++">(?:<a\ [^<>]*+>)?\d++(?:</a>)?</sup>
-         | a\ href="(?:mailto:|(?=\w+://))([^"<>]*+)">\1</a>)""",
+    rb"""<(?:sup\ class="footnote-[a-z-]++">(?:<a\ [^<>]*+>)?\d++(?:</a>)?</sup>
+          | a\ href="mailto:([^"<>]*+)">\1</a>
+          | a\ href="[^"<>]*+">(?:\w++://[^\s<>]++|[^\s<>@]++@[\w.-]+\.[A-Za-z]{2,})</a>)""",
     re.VERBOSE,
 )
 """Matches the rendered HTML that is removed because it adds no real words: footnote numbers, and
-links whose text is their own address."""
-_hiding_tag = re.compile(
-    r"(?i)<(script|style|title|textarea|iframe|noscript|noembed|noframes|template|plaintext|xmp"
-    r"|object|video|audio|svg|button|select|option|label)(?=[\s>])"
-)
-"""Matches the start tag of an HTML element whose content is left out of the extracted text."""
+links whose text is an address."""
+_hiding_name = re.compile(rb"(?i)<(?:%b)" % HIDING_TAGS)
+_hiding_tag = re.compile(rb"(?is)<(?:!--.*?(?:-->|\Z)|(/?)(%b)(?:\s[^<>]*+)?(?<!/)>)" % HIDING_TAGS)
 
 
-def _link_elsewhere(link: BrokenLink) -> tuple[str, str] | None:
-    """Treat `[text][label]` as a link even if the label is not defined. A large document is
-    rendered in sections, and another section may define it."""
-    return ("", "") if link["link_type"] == "Reference" else None
+def markdown_text(data: bytes, option: str) -> bytes:
+    """Return the text of a Markdown document."""
+    source = normalized(data, option)
+    if (matter := front_matter(source)).text is not None:
+        source = source[matter.end :]
+    source = b"\n\n" + source
+    page, _ = rendered(edited(source, edits(source)), ())
+    return html_text(page, "", "utf-8")
 
 
-_whole = Markdown(options=_OPTIONS)
-_section = Markdown(options=_OPTIONS, broken_link_callback=_link_elsewhere)
+def normalized(data: bytes, option: str) -> bytes:
+    """Return Markdown in UTF-8, with line feeds as its line ends."""
+    # The label keeps an example of HTML from declaring the encoding.
+    return charsets.to_utf8(data, option, "utf-8").replace(b"\r\n", b"\n").replace(b"\r", b"\n")
 
 
-def markdown_text(data: bytes, option: str, section: int | None = None) -> bytes:
-    """Return the text of a Markdown document. If `data` is only one section of a large document,
-    `section` is its index."""
-    source = charsets.to_utf8(data, option).decode().replace("\r\n", "\n").replace("\r", "\n")
-    if not section and (found := _front_matter.match(source)):
-        source = source[found.end() :]
-    page = _without_words.sub("", (_whole if section is None else _section).html(source))
-    return html_text(_without_placeholders(page).encode(), "")
+def link_labels(source: bytes) -> list[str]:
+    """Return the labels of the links that a document defines."""
+    return list(PARSER.reference_definitions(source.decode())) if b"]:" in source else []
 
 
-def _without_placeholders(page: str) -> str:
-    """Remove unclosed start tags such as `<script>`, which would hide the rest of the text, from
-    `page`, the HTML rendered from Markdown. If a name has fewer end tags than start tags, all its
-    start tags are removed."""
-    for name, count in Counter(map(str.lower, _hiding_tag.findall(page))).items():
-        if len(re.findall(rf"(?i)</{name}\b", page)) < count:
-            page = re.sub(rf"(?i)<{name}(?:\s[^<>]*+)?>", " ", page)
-    return page
+def rendered(source: bytes, labels: Iterable[str]) -> tuple[bytes, bool]:
+    """Return the HTML of Markdown without extensions, and whether an element that hides text is
+    never closed. `labels` are those of the links and footnotes that are defined elsewhere.
+
+    The start tag of such an element is removed, since it is a placeholder, as in "<option>".
+    """
+    # The parser stops resolving links once their addresses add up to the size of the document, so
+    # all labels get empty addresses first. The last definition ends a footnote before it.
+    stubs = "".join(f"[{label}]: {GAP}\n\n" for label in (*labels, *link_labels(source), GAP))
+    page = _without_words.sub(b"", PARSER.html(stubs + source.decode()).encode())
+    opened: dict[bytes, list[re.Match[bytes]]] = {}
+    for tag in _hiding_tag.finditer(page) if _hiding_name.search(source) else ():
+        name = (tag[2] or b"").lower()
+        if name and not tag[1]:
+            opened.setdefault(name, []).append(tag)
+        elif opened.get(name):
+            start = opened[name].pop().start()
+            for inner in opened.values():  # such as <option>, whose end tag is optional
+                while inner and inner[-1].start() > start:
+                    inner.pop()
+    unclosed = sorted(tag.span() for tags in opened.values() for tag in tags)
+    return edited(page, [(start, end, b" ") for start, end in unclosed]), bool(unclosed)

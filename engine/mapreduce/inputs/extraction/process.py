@@ -4,8 +4,8 @@ A parser may crash, or need far more time and memory than the size of a document
 separate process can be limited in both, and the worker can renew its lease while it waits.
 
 The two exchange msgpack over a socket. A request consists of the document's bytes in several
-messages, followed by (kind, arguments). The reply is (status, text, reason). The helper exits when
-its socket is closed.
+messages, followed by (kind, function, arguments). The reply is (status, text, reason). The helper
+exits when its socket is closed.
 """
 
 from __future__ import annotations
@@ -39,7 +39,8 @@ size of that document."""
 SECONDS_MIN = 5
 """Seconds of CPU time that extracting any document may take. `Kind.seconds_per_mb` are added for
 each MB of its size."""
-_TEXT, _NO_TEXT, _REFUSED, _BROKEN = range(4)
+_TEXT, _NO_TEXT, _REFUSED, _FAILED, _BROKEN = range(5)
+"""The status of a reply. From `_FAILED` on, the helper may be unsound, and is replaced."""
 _BEAT_MS = 200
 _CRASHES = (signal.SIGABRT, signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGTRAP)
 _TOO_MUCH_MEMORY = f"over the limit of {MEMORY_BYTES >> 20} MiB of memory for one document"
@@ -75,9 +76,10 @@ class ExtractionProcess:
             self.close()
 
     def extract(
-        self, kind: str, pieces: Iterable[bytes], arguments: tuple[Any, ...]
+        self, kind: str, pieces: Iterable[bytes], arguments: tuple[Any, ...], function: str = ""
     ) -> bytes | PartialText:
-        """Return the text of a document as UTF-8. Raises Refusal, NoText and ProcessKilled."""
+        """Return the text of a document as UTF-8. `function` replaces `Kind.extract`. Raises
+        Refusal, NoText and ProcessKilled."""
         if self._process is None:
             self._start()
         size, limit, reply = 0, KINDS[kind].bytes_max, None
@@ -86,10 +88,10 @@ class ExtractionProcess:
                 if (size := size + len(piece)) > limit:
                     raise Refusal(KINDS[kind].too_large)
                 self._send(piece)
-            self._send((kind, arguments))
+            self._send((kind, function or KINDS[kind].extract, arguments))
             reply = self._receive()
         finally:
-            code = self.close() if reply is None or reply[0] >= _REFUSED else None
+            code = self.close() if reply is None or reply[0] >= _FAILED else None
         if reply is None:
             if code == -signal.SIGPROF:
                 raise Refusal(f"over the limit of {_seconds_max(kind, size)} s of CPU time")
@@ -98,7 +100,7 @@ class ExtractionProcess:
             raise ProcessKilled(f"The process that extracts text has ended with code {code}.")
         status, text, reason = reply
         if status != _TEXT:
-            raise {_NO_TEXT: NoText, _REFUSED: Refusal, _BROKEN: JobFailed}[status](reason)
+            raise {_NO_TEXT: NoText, _BROKEN: JobFailed}.get(status, Refusal)(reason)
         return PartialText(text, reason) if reason else text
 
     def _start(self) -> None:
@@ -162,12 +164,12 @@ def serve(descriptor: int) -> None:
         if isinstance(request, bytes):
             document.write(request)
             continue
-        kind, arguments = request
+        kind, function, arguments = request
         size = document.tell()
         if not 0 <= given[0] <= MEMORY_BYTES + size:
             limit_memory(resource.RLIMIT_DATA, (MEMORY_BYTES + size, given[1]))
         signal.setitimer(signal.ITIMER_PROF, _seconds_max(kind, size))
-        reply = _extract(kind, document.getvalue(), arguments)
+        reply = _extract(kind, function, document.getvalue(), arguments)
         signal.setitimer(signal.ITIMER_PROF, 0)
         limit_memory(resource.RLIMIT_DATA, given)
         send_packet(connection, msgpack.packb(reply, unicode_errors="replace"))
@@ -175,24 +177,26 @@ def serve(descriptor: int) -> None:
     os._exit(0)
 
 
-def _extract(kind: str, data: bytes, arguments: tuple[Any, ...]) -> tuple[int, bytes, str]:
+def _extract(
+    kind: str, function: str, data: bytes, arguments: tuple[Any, ...]
+) -> tuple[int, bytes, str]:
     try:
-        result = function_of(KINDS[kind].extract)(data, *arguments)
+        result = function_of(function)(data, *arguments)
         text, reason = result if isinstance(result, PartialText) else (result, "")
         text = text if isinstance(text, bytes) else text.encode("utf-8", "replace")
-    except NoText as error:
-        return _NO_TEXT, b"", str(error)
+    except NoText:
+        return _NO_TEXT, b"", ""
     except Refusal as error:
         return _REFUSED, b"", str(error)
     except MemoryError:
-        return _REFUSED, b"", _TOO_MUCH_MEMORY
+        return _FAILED, b"", _TOO_MUCH_MEMORY
     except RecursionError:
-        return _REFUSED, b"", "nested too deeply"
+        return _FAILED, b"", "nested too deeply"
     except ImportError as error:
         reason = f"A package that reads {kind} cannot be imported ({error}); install it again."
         return _BROKEN, b"", reason
     except BaseException as error:  # libraries have many errors for bad data, and Rust panics
-        return _REFUSED, b"", f"damaged ({str(error) or type(error).__name__:.200})"
+        return _FAILED, b"", f"damaged ({str(error) or type(error).__name__:.200})"
     if len(text) > RECORD_BYTES_MAX:
         return _REFUSED, b"", f"over the limit of {RECORD_BYTES_MAX >> 20} MiB of text"
     return _TEXT, text.replace(MALFORMED, b"\xff") if MALFORMED[0] in text else text, reason
