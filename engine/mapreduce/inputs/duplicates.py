@@ -26,10 +26,10 @@ def find_duplicates(paths: Iterable[str], is_read: Callable[[str], bool]) -> dic
     text's best file to the paths of its other files."""
     texts: dict[str, list[str]] = {}
     for path in paths:
-        plain = path.rpartition(".")[0]
-        if path.lower().endswith(COMPRESSED_SUFFIXES) and is_read(plain) and is_read(path):
+        plain = path.rpartition(".")[0] if path.lower().endswith(COMPRESSED_SUFFIXES) else ""
+        if plain and is_read(plain) and is_read(path):
             texts.setdefault(plain, []).append(path)
-        elif edition := _edition(path):
+        elif ("-0." in path or "-8." in path) and (edition := _edition(path)):
             stem, suffix = edition[1] + edition[2], edition[3]
             found = [one for mark in _KEPT_FIRST if is_read(one := stem + mark + suffix)]
             if len(found) > 1 and not any(is_read(stem + mark + suffix) for mark in _SERIES):
@@ -48,6 +48,6 @@ def duplicates_error(texts: Mapping[str, list[str]], archive: str = "") -> Usage
         kept = f"{archive}/{kept}"
     return UsageError(
         f"{kept} and {' and '.join(names)} seem to hold the same text{more}; to read it once, add "
-        f"{flags}{' and so on' if more else ''}, or to read all, "
+        f"{flags}{' and so on (patterns work too)' if more else ''}, or to read all, "
         f"{'unpack the archive and ' if archive else ''}name these files as INPUTs too."
     )

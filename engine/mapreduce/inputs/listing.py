@@ -178,7 +178,7 @@ class _Finder:
             if self._remote is None:
                 self._remote = RemoteFinder(self._inputs.unfinished.append, self._skip, self._paths)
             entries = self._remote.find(name)
-            self._find_duplicates("", sorted(entry.path for entry in entries))
+            self._find_duplicates("", [entry.path for entry in entries])
         for entry in entries:
             key = entry.path if name == "-" or is_store_url(name) else canonical_url(entry.source)
             if key not in self._sources:
@@ -385,7 +385,7 @@ class _Finder:
         manifests = _read_manifests(paths)
         named = os.path.abspath(root)
         for path in order_outputs(paths, manifests):
-            folder, name = os.path.split(path)
+            folder, _, name = path.rpartition("/")
             manifest = name.startswith(OUTPUT_PREFIX) and manifests.get(f"{folder}/{MANIFEST}")
             is_output = manifest and _may_skip_output(folder, manifest, folder == named)
             yield path, _stat(path), folder if is_output else ""
@@ -442,7 +442,7 @@ class _Finder:
 
     def _read_folder(self, folder: str) -> list[str]:
         """Return all names in a folder, or none if it is excluded or skipped as unreadable."""
-        if self._is_excluded(folder):
+        if self._paths and self._is_excluded(folder):
             self._left_out += 1
             return []
         try:
@@ -495,14 +495,15 @@ class _Finder:
         self._inputs.skipped = {kind: count for kind, count in counts.items() if count}
 
     def _find_duplicates(self, prefix: str, names: list[str]) -> None:
-        """Remember which of the sorted `names` in the directory `prefix` seem to hold the same
-        text."""
+        """Remember which of the `names` in the directory `prefix` seem to hold the same text."""
         text = "/".join(names).lower()
         if any(mark in text for mark in DUPLICATE_MARKS):
             from engine.mapreduce.inputs.duplicates import find_duplicates
 
+            known = set(names)
+
             def is_read(name: str) -> bool:
-                return _has(names, name) and not os.path.isdir(prefix + name)
+                return name in known and not os.path.isdir(prefix + name)
 
             for kept, others in find_duplicates(names, is_read).items():
                 self._duplicates[prefix + kept] = [prefix + name for name in others]
@@ -561,13 +562,6 @@ def _count_unread(passed: set[str], read: Iterable[str]) -> int:
     """Return how many of the `passed` URLs are neither among the files that are `read` nor their
     folders."""
     return len(passed.difference(*((url, url.rpartition("/")[0]) for url in read if passed)))
-
-
-def _has(names: list[str], name: str) -> bool:
-    from bisect import bisect_left
-
-    at = bisect_left(names, name)
-    return names[at : at + 1] == [name]
 
 
 def _names_in(folder: str) -> list[str]:

@@ -48,7 +48,9 @@ def match_pattern(
             pending.append((prefix, at + 1, ()))
             above, at = (*above, here), at - 1  # its subfolders match `**` again
         if has_wildcard(part):
-            names, hidden = (filter_names(some, part) for some in list_folder(prefix or "."))
+            names, hidden = list_folder(prefix or ".")
+            if part not in ("*", "**"):
+                names, hidden = filter_names(names, part), filter_names(hidden, part)
             if is_hidden(part):
                 names, hidden = names + hidden, []
         else:
