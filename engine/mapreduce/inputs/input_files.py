@@ -63,7 +63,6 @@ PART_MARKS = (".z", ".7z", ".rar", ".tar", ".tgz", ".txz", ".tbz", ".tzst", ".gz
 """Substrings of the file names of split archives. The module `split_archives` is imported only if a
 name contains one."""
 
-EDITIONS, AFTER_END, NO_BYTES = "editions", "after end", "no bytes"
 NOT_SELECTED = "not selected"
 """Kind of the `InputNote` for an archive or compressed input in which `--include` and `--exclude`
 select nothing.
