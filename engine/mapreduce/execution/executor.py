@@ -229,6 +229,7 @@ class Executor:
         if self._writer is not None:
             self._writer.abandon()
         self._input.close()
+        self.documents.close()
         self._clear_table()
         self._reset()
 

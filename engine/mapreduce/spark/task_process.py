@@ -190,7 +190,6 @@ class _Work:
         if self.job is None:
             self.job = start_job(config, folder=self._call.root)
         self._executor = make_executor(config, self._page, self.job)
-        self._cleanup.callback(self._executor.documents.close)
         self._cleanup.callback(self._executor.abandon)
         tune_gc()
         return self._executor

@@ -174,7 +174,7 @@ def die(*_, **__):
 @pytest.mark.parametrize("starts_over", [True, False])
 def test_killed_job_starts_over_if_it_had_other_packages(starts_over, capfd):
     write({"a": wiki(wiki_page("A", "new"))})
-    options = (("extract", "yes"),)
+    options = (("extract", "yes"), ("input-skip-unreadable", "yes"))
     request = Request("index", ("in",), "out", on="inline", reducers=1, options=options)
     with pytest.MonkeyPatch.context() as patch:
         strip_otherwise(patch)
