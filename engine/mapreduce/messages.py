@@ -49,7 +49,7 @@ class Counters(Record):
 
 
 class InputNote(Record):
-    """Something that a worker has noticed about an input document, such as malformed text.
+    """Something that a worker has noticed about an input document, such as damage.
     `inputs.input_warnings` turns these notes into warnings."""
 
     kind: str
@@ -510,7 +510,7 @@ class JobCounted(Record):
 
 @register_message(74)
 class InputsNoted(Record):
-    """Journal record: a worker's findings, such as malformed text, about the inputs whose map
+    """Journal record: a worker's findings, such as skipped files, about the inputs whose map
     output is in the file at `path`.
 
     It is written just before the record that accepts this path, and has no effect without that

@@ -155,7 +155,9 @@ def test_command_in_a_wrapped_error_can_be_pasted() -> None:
 @pytest.mark.parametrize("field", ["my t;\x1b[45m", "it's $HOME"])
 def test_suggested_field_can_be_pasted(field: str) -> None:
     Path("a.jsonl").write_text((json.dumps({field: "whale whale sea"}) + "\n") * 3)
-    (word,) = re.findall(r"has text in (.*')\)", run(engine_command("count", "a.jsonl")).err)
+    (word,) = re.findall(
+        r"has text in (.*');", run(engine_command("count", "a.jsonl", "--field", "x")).err
+    )
     assert "9 words, 2 distinct" in paste(f"engine count a.jsonl --field {word}")
 
 

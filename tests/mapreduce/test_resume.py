@@ -94,10 +94,11 @@ def test_import_error_on_resume_keeps_the_killed_job(folder, monkeypatch):
     assert output(folder) == "n 1\n"
 
 
-def test_another_encoding_is_refused(folder):
-    leave_killed_job(request("wordcount"))
+@pytest.mark.parametrize(("first", "second"), [("cp1251", "cp1252"), ("", "utf-16-le")])
+def test_another_encoding_is_refused(folder, first, second):
+    leave_killed_job(request("wordcount", encoding=first))
     with pytest.raises(RefusedError, match="--encoding was different"):
-        run(request("wordcount", resume=True, encoding="cp1252"))
+        run(request("wordcount", resume=True, encoding=second))
 
 
 def starts_over(monkeypatch: pytest.MonkeyPatch, job_request: Request) -> bool:

@@ -111,8 +111,7 @@ CONTENTS = {
 }
 UNUSUAL = {
     "compressed": gzip.compress(MANY_WORDS),
-    "malformed": b"word " * 1000 + b"caf\xe9 au lait " + b"word " * 1000,
-    "JSON lines": b'{"text": "word"}\n',
+    "UTF-16": "some words".encode("utf-16"),
 }
 
 

@@ -35,12 +35,12 @@ RESULT = {
     "cases": [{"name": TEXT, "metrics": {"m": {"label": TEXT, "better": "lower", "samples": [1]}}}],
 }
 COMMANDS = {
-    "warning": "mr run wordcount malformed.tar --top 1",
-    "error": "mr run wordcount picture.tar --top 1",
+    "warning": "mr run wordcount malformed.tar --top 1 --replace-invalid",
+    "error": "mr run wordcount malformed.tar --top 1",
     "key and counter": "mr run job.py:Lines lines.txt --top 1 --on inline",
     "traceback": "mr run job.py:Failing lines.txt --top 1 --on inline",
     "skipped record": "mr run job.py:Failing lines.txt --top 1 --on inline --skip-bad 1",
-    "group": "count malformed.tar --by document",
+    "group": "count malformed.tar --by document --replace-invalid",
     "word": r"count lines.txt --word-pattern \S+",
     "benchmark": "bench compare result.json result.json",
 }
@@ -50,11 +50,10 @@ COMMANDS = {
 @pytest.mark.parametrize("command", COMMANDS.values(), ids=COMMANDS)
 def test_control_characters_are_escaped(capsys, monkeypatch, command, flags):
     monkeypatch.syspath_prepend(".")
-    for name, data in (("malformed", b"caf\xe9\n"), ("picture", b"\x89PNG\r\n\x1a\n" + bytes(99))):
-        with tarfile.open(f"{name}.tar", "w") as archive:
-            member = tarfile.TarInfo(f"{TEXT}\nengine: forged")
-            member.size = len(data)
-            archive.addfile(member, io.BytesIO(data))
+    with tarfile.open("malformed.tar", "w") as archive:
+        member = tarfile.TarInfo(f"{TEXT}\nengine: forged")
+        member.size = 5
+        archive.addfile(member, io.BytesIO(b"caf\xe9\n"))
     for name, text in {"job.py": JOB, "lines.txt": TEXT, "result.json": json.dumps(RESULT)}.items():
         Path(name).write_text(text)
     ran = InProcess(capsys)(*command.split(), *flags)

@@ -64,13 +64,9 @@ def count(
     Raises an `engine.errors.EngineError`. Warnings are printed to stderr.
     """
     others = input_names([against or ()])
-    if not arrow:
-        _check_fits_counter(is_comparison=bool(others), collocations=collocations)
+    _check_result_type(arrow=arrow, is_comparison=bool(others), collocations=collocations)
     _check_limits(top=top, min_documents=min_documents)
     check_on(on)
-    # Pyarrow is not imported before workers are forked, since it starts threads.
-    if arrow and find_spec("pyarrow") is None:
-        raise UsageError(f"arrow=True needs pyarrow; {install_advice('parquet')}")
     request = program_request(
         "wordcount",
         inputs=input_names(inputs),
@@ -94,11 +90,15 @@ def count(
         return _run_and_collect(counts, folder, top, arrow=arrow)
 
 
-def _check_fits_counter(*, is_comparison: bool, collocations: bool) -> None:
-    """Raise UsageError if the result has several numbers per key, which a `Counter` cannot hold."""
-    if is_comparison:
+def _check_result_type(*, arrow: bool, is_comparison: bool, collocations: bool) -> None:
+    """Raise UsageError if pyarrow is needed and missing, or if the result has several numbers per
+    key, which a `Counter` cannot hold."""
+    # Pyarrow is not imported before workers are forked, since it starts threads.
+    if arrow and find_spec("pyarrow") is None:
+        raise UsageError(f"arrow=True needs pyarrow; {install_advice('parquet')}")
+    if is_comparison and not arrow:
         raise UsageError("A comparison has several figures for each word; add arrow=True.")
-    if collocations:
+    if collocations and not arrow:
         raise UsageError("Collocations have several scores for each pair; add arrow=True.")
 
 

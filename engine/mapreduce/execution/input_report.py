@@ -7,7 +7,7 @@ from engine.mapreduce.document_names import NAMES_MAX, NAMING_KINDS
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.documents import DocumentReader
-from engine.mapreduce.inputs.input_warnings import CSV_FLAGS, add_notes
+from engine.mapreduce.inputs.input_warnings import add_notes
 from engine.mapreduce.inputs.records.record_formats import FORMATS, MEMORY_LIST, MEMORY_TABLE, TEXT
 from engine.mapreduce.messages import InputNote
 from engine.static_typing import Any
@@ -34,9 +34,6 @@ class InputReport:
         self._notes: dict[str, dict[str, InputNote]] = {}
         self._last_unnamed: dict[str, str] = {}
         self._name_characters = 0
-        reading = documents.reading
-        if reading.csv and reading.csv.flags:
-            self.note(InputNote(CSV_FLAGS, "", 0))
 
     # --- bad records ---
 

@@ -44,11 +44,8 @@ def _missing_key(block: Block, record: dict[Any, Any], key: Any) -> str:
         return ""
     from engine.mapreduce.inputs.records.csv_layout import layout_from
 
-    layout = layout_from(block.document.layout)
-    if layout.remark or key in layout.names:
-        return layout.remark
-    if layout.malformed_header:
-        return "the header is malformed text, so name its encoding with --encoding"
+    if key in layout_from(block.document.layout).names:
+        return ""
     return (
         "if the keys of the record are not the names of the columns, see --csv-skip-lines, "
         "--csv-columns and --csv-delimiter"

@@ -43,6 +43,7 @@ from engine.mapreduce.execution.native_executor import (
 )
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.colour_codes import ESCAPE, without_colours
+from engine.mapreduce.inputs.records.json_documents import record_of_part
 from engine.mapreduce.job import Job
 from engine.mapreduce.messages import JobConfig, Map, Reduce, Scanned
 from engine.mapreduce.request import memory_to_fill
@@ -185,6 +186,10 @@ class TokenExecutor(CountExecutor):
         if self.documents.reading.drops_colours and ESCAPE in text:
             texts = [without_colours(text[start:end]) for start, end in pairwise([0, *ends])]
             text, ends = b"".join(texts), list(accumulate(map(len, texts)))
+        if (start := record_of_part(block)) is not None:
+            record = block.document._replace(path=f"{block.document.path}#{start}")
+            self._read_text(task, block._replace(document=record, data=text, offset=1))
+            return
         documents = self._finder.tokens(text, ends)
         if values is None:
             self._add_documents(self._group_of(task, block), documents)

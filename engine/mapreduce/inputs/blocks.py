@@ -81,6 +81,8 @@ class Reading(Record):
     drops_syntax: bool = False
     """True if such a job reads only the strings of JSON files and the cells of CSV files. A pattern
     of the user's sees these files as they stand."""
+    keeps_bytes: bool = False
+    """True if the job passes the bytes of its lines on unchanged, so that they need not be text."""
     has_text_options: bool = False
     """True if the job accepts the flag `--extract`, so that error messages can suggest it."""
     selection: Selection = Selection()
@@ -124,6 +126,7 @@ def reading_of(job: Job, encoding: str) -> Reading:
         extracts=records == EXTRACTED or (records in TEXTS and text_option(job, "extract")),
         drops_colours=drops_colours,
         drops_syntax=drops_colours and records in TEXTS and not text_option(job, "word_pattern"),
+        keeps_bytes=job.native == "sort",
         has_text_options=isinstance(job, TextJob),
         selection=vars(job).get("_engine_selection", Selection()),
         group_field=vars(job).get("_engine_group_field", ""),

@@ -460,7 +460,7 @@ class DocumentReader:
     def _read_text(
         self, document: Document, source: Source, size: int, note: Callable[[InputNote], object]
     ) -> Iterator[Block]:
-        self.texts.check_start(document, source)
+        self.texts.check_start(document, source, START_BYTES)
         if self._uses_returns(document.format, source):
             source = Source(b"", (piece.replace(b"\r", b"\n") for piece in source))
         if self._strips and document.kind not in DATA_TEXTS:

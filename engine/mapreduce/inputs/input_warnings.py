@@ -9,10 +9,6 @@ from engine.errors import JobFailed
 from engine.mapreduce.inputs.input_files import NOT_SELECTED
 from engine.mapreduce.messages import InputNote
 
-MALFORMED = "malformed"
-MEANINGLESS = "seems"
-"""Prefix of the kinds of `InputNote` for a text whose word counts probably mean little, such as raw
-HTML. The warning reads "FILE seems to be `subject`, `detail`"."""
 FIELD_FOUND, GROUP_FOUND = "field found", "group found"
 """Kinds of `InputNote` that count the records which have a field of `--field` or of `--by`. Their
 `path` is the field's name."""
@@ -23,7 +19,6 @@ and describes one of these records.
 Its `path` is `FIELD_FOUND` or `GROUP_FOUND`, a space, and the field's name. Its `subject` is the
 document.
 """
-CSV_FLAGS = "csv flags"
 BATCH_FIELD = "batch field"
 """Kind of the `InputNote` that counts the non-null values of one column of `batch_columns` in JSON
 input. Its `path` is the column's name."""
@@ -32,16 +27,14 @@ input. Its `path` is the column's name."""
 def input_warnings(notes: Iterable[InputNote]) -> list[str]:
     """Return the warnings about a job's inputs. `notes` has the `InputNote`s of all map tasks, in
     the order of the input."""
-    by_kind = _by_kind(notes)
-    warnings = []
-    if empty := [name for name, note in by_kind[BATCH_FIELD].items() if name and not note.amount]:
-        warnings.append(f"no JSON line has a value for {empty[0]!r}; check it in batch_columns.")
-    return warnings
+    columns = _by_kind(notes)[BATCH_FIELD]
+    empty = [name for name, note in columns.items() if name and not note.amount][:1]
+    return [f"no JSON line has a value for {one!r}; check it in batch_columns." for one in empty]
 
 
 def check_inputs(notes: Iterable[InputNote]) -> None:
-    """Raise JobFailed if the `InputNote`s of all map tasks show that the job's result
-    is meaningless, for example because no record has the field of `--by`."""
+    """Raise JobFailed if the `InputNote`s of all map tasks show that the job's result is
+    meaningless, for example because no record has the field of `--by`."""
     by_kind = _by_kind(notes)
     if by_kind[NOT_SELECTED]:
         (note,), others = _documents(by_kind[NOT_SELECTED], 1)

@@ -73,6 +73,8 @@ class TextPreparation:
         `--replace-invalid`, only report that; the readers of records replace them."""
         if (at := first_invalid(text, is_whole=is_whole)) < 0:
             return
+        if self._reading.keeps_bytes and document.encoding == "utf-8":
+            return
         if self._replaces:
             self._reading.note(InputNote(REPLACED, document.path, 1, detail="read as U+FFFD"))
             return
@@ -81,7 +83,7 @@ class TextPreparation:
             place = "its text"
         raise invalid_text(document.path, place, document.encoding, text, at)
 
-    def check_start(self, document: Document, source: Source, size: int = START_BYTES) -> None:
+    def check_start(self, document: Document, source: Source, size: int) -> None:
         """Refuse a document if its first `size` bytes are unreadable, before any of it is used."""
         with suppress(UnreadableFile, DamagedFile, DamagedInput):  # it is raised again later
             source.fill(size + 1)

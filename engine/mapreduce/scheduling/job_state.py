@@ -135,7 +135,7 @@ class JobState:
         return limit_names(notes, dict(self._named))
 
     def notes(self) -> tuple[InputNote, ...]:
-        """Return the workers' findings about input documents, such as malformed text, from all
+        """Return the workers' findings about input documents, such as skipped files, from all
         accepted map output, in the order of the input."""
         runs = sorted(self.runs.values(), key=lambda run: run.tasks)
         return tuple(note for run in runs for note in self._notes.get(run.path, ()))

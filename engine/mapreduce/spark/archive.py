@@ -37,7 +37,7 @@ from engine.mapreduce.spark.messages import ArchiveFile, pack, unpack
 if TYPE_CHECKING:
     from engine.mapreduce.messages import JobConfig
 
-_LIBRARIES = ("engine", "msgpack", "isal")
+_LIBRARIES = ("engine", "msgpack", "isal", "webencodings")
 
 
 # --- on the driver -------------------------------------------------------------------------------

@@ -392,42 +392,16 @@ def test_malformed_csv_fails_with_file_and_line_or_is_skipped(job, row):
 
 @pytest.mark.parametrize("suffix", ["jsonl", "csv", "parquet"])
 @pytest.mark.parametrize("job", COUNTING_JOBS)
-def test_bytes_that_are_not_utf8_separate_words(job, suffix):
+def test_bytes_that_are_not_utf8_are_refused_or_separate_words(job, suffix):
     data = table(suffix, [{"id": "a", "text": "one?two"}]).replace(b"e?t", b"e\xfft")
     data = parquet_of({"text": [b"one\xfftwo"]}) if suffix == "parquet" else data
-    result = check_job(job, write(f"a.{suffix}", data), ["one two"])
-    assert suffix == "parquet" or "1 byte is not UTF-8" in result.summary.warnings[0]
+    with pytest.raises(UsageError, match="is not UTF-8"):
+        check_job(job, write(f"a.{suffix}", data), ["one two"])
+    result = check_job(job, f"a.{suffix}", ["one two"], replace_invalid=True)
+    assert "replaced invalid bytes" in result.summary.warnings[0]
 
 
 # --- JSON lines without --field ------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("name", "flags"),
-    [("a.txt", ""), ("a.gz", ""), ("a.txt", "--ngram 2"), ("a.txt", "--workers 2")],
-)
-def test_json_lines_without_field_are_counted_as_text_with_a_warning(name, flags, capsys):
-    text = json_lines(ROWS * (2000 if "workers" in flags else 1))
-    write(name, compress(text.encode(), "gz") if name == "a.gz" else text)
-    done = command(capsys, f"wordcount {name} --top 99 --json {flags}")
-    (warning,) = done.err.splitlines()
-    assert f"{name} seems to be JSON lines" in warning
-    assert "--field" in warning
-    assert dict(json.loads(done.out)["top"]) == corpora.count_ngrams([text], 1 + ("ngram" in flags))
-
-
-def test_one_warning_names_the_first_of_several_json_files():
-    for name in "abc":
-        write(f"in/{name}", json_lines([{"text": "long " * 2000}]))
-    for job in ("wordcount", "index"):
-        (warning,) = run_inline(job, "in").summary.warnings
-        assert "in/a and 2 more seem to be JSON lines" in warning
-
-
-def test_text_with_braces_gets_no_warning():
-    write("in/a", "{a poem}\nin braces\n")
-    write("in/b", 'Some code:\n{"text": "one"}\n')
-    assert run_inline("wordcount", "in").summary.warnings == ()
 
 
 # --- subclasses ----------------------------------------------------------------------------------

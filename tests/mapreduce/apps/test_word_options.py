@@ -15,7 +15,6 @@ from mapreduce.corpora import (
     counts,
     cut_small,
     json_lines,
-    run_inline,
     tar_of,
     write,
 )
@@ -135,14 +134,6 @@ def test_subclass_in_python_refuses_groups():
     write("a.txt", "One")
     with pytest.raises(UsageError, match="neither groups nor tables"):
         counts("a.txt", job=PythonCount, by="document")
-
-
-def test_malformed_text_has_a_warning():
-    with run_inline(
-        "wordcount", write("a", b"caf\xe9 " * 50), options={"words": "unicode"}
-    ) as result:
-        assert dict(result) == {"caf": 50}
-        assert "50 bytes are not UTF-8" in result.summary.warnings[0]
 
 
 # --- groups and documents ------------------------------------------------------------------------

@@ -90,7 +90,7 @@ def test_signal_at_any_point_leaves_only_a_whole_table(texts, number):
 
 def test_killed_count_is_kept_until_it_is_resumed_with_its_summary(texts):
     Path("../a.txt").write_bytes(b"caf\xe9 au lait")
-    command = ("count", "../a.txt", "--out", "f.csv", "--json")
+    command = ("count", "../a.txt", "--out", "f.csv", "--json", "--replace-invalid")
     assert engine(*command, code=KILL_BEFORE_THE_TABLE).code == -signal.SIGKILL
     assert "finish it with --resume" in engine(*command).out
     for other in (["--lower"], ["--encoding", "latin-1"]):

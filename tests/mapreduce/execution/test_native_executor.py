@@ -1,4 +1,4 @@
-"""Native executor: options for the kernel, reads with malformed text, and memory."""
+"""Native executor: options for the kernel and memory."""
 
 from __future__ import annotations
 
@@ -33,15 +33,6 @@ def test_option_words_selects_the_rule(tmp_path: Path, options: dict[str, str], 
     executor = new_executor(tmp_path, **options)
     scan(executor, tmp_path / "text", "हिन्दी".encode())
     assert executor.keys == keys
-
-
-def test_scans_of_malformed_text_are_noted(tmp_path: Path) -> None:
-    executor = new_executor(tmp_path)
-    for task, (text, count) in enumerate(
-        [("naïve".encode(), 0), (b"na\xefve", 1), (b"plain", 1), (b"\xff", 2)]
-    ):
-        scan(executor, tmp_path / f"text-{task}", text, task)
-        assert sum(note.kind == "malformed" for note in executor._report.notes()) == count
 
 
 def test_run_that_is_replaced_by_another_is_not_reduced(tmp_path: Path) -> None:

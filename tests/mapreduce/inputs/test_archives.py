@@ -263,8 +263,8 @@ def test_zip_with_a_password_or_an_unknown_method_is_refused(offset, value, word
 
 def test_warnings_and_errors_of_records_name_the_member():
     write("a.tar", tar_of([*MEMBERS, ("b/old.txt", b"caf\xe9s\n")]))
-    (warning,) = run_inline("wordcount", "a.tar").summary.warnings
-    assert "a.tar/b/old.txt: 1 byte is not UTF-8" in warning
+    (warning,) = run_inline("wordcount", "a.tar", replace_invalid=True).summary.warnings
+    assert "a.tar/b/old.txt (read as U+FFFD)" in warning
 
     class Fails(Collect):
         def map(self, document, record):

@@ -20,6 +20,7 @@ from support import IN_CI, run
 
 from engine.kernels.bzip2_bits import BLOCK_MAGIC, END_MAGIC, find_magic
 from engine.mapreduce import client
+from engine.mapreduce.inputs import documents
 from engine.mapreduce.inputs.blocks import Reading
 from engine.mapreduce.inputs.decoding import bzip2_blocks, decoder_threads, decompression
 from engine.mapreduce.inputs.decoding.decoder_threads import DecoderThreads
@@ -278,7 +279,10 @@ def test_threads_of_a_task_decode_at_the_same_time(name: str, monkeypatch) -> No
 
 
 @pytest.mark.parametrize("name", ["a.bz2", "a.xz"])
-def test_progress_leaves_out_the_blocks_ahead_while_the_threads_change(name: str) -> None:
+def test_progress_leaves_out_the_blocks_ahead_while_the_threads_change(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(documents, "START_BYTES", 100)
     texts, sizes = zip(*read_chunks(name, cycle([4, 2, 1])), strict=True)
     assert b"".join(texts) == TEXT
     assert sizes[0] < sum(sizes) / 2 == len(FILES[name]) / 2

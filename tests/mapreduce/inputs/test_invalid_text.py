@@ -75,10 +75,11 @@ def test_other_encoding_is_refused_until_it_is_named(text, encoding):
         assert found == dict.fromkeys(text.split(), 3)
 
 
-def test_small_word_count_refuses_iso_2022(capsys):
-    write("a.txt", "カメラ\n".encode("iso-2022-jp"))
+@pytest.mark.parametrize("encoding", ["iso-2022-jp", "shift-jis"])
+def test_small_word_count_refuses_other_encodings(encoding, capsys):
+    write("a.txt", "カメラ\n".encode(encoding))
     ran = InProcess(capsys, "mr", "run")("wordcount", "a.txt", "--out", "out")
-    assert (ran.code, "--encoding iso-2022-jp" in ran.err) == (2, True)
+    assert (ran.code, "line 1 is not UTF-8" in ran.err) == (2, True)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from mapreduce.corpora import compress, count_ngrams, counts, run_inline, write
 from support import import_or_skip
 
 from engine.errors import JobFailed
-from engine.mapreduce import Job, run
+from engine.mapreduce import Job, count, run
 from engine.mapreduce.inputs.records import json_documents
 
 ROWS = [{"id": n, "text": f'word{"s" * (n % 7)} "],}}\\\n café'} for n in range(300)]
@@ -106,6 +106,17 @@ def test_records_around_large_ones_are_counted_once_and_a_part_is_not_skipped(mo
     write("a.json", text.replace('"id": 200', '"id": x'))
     with pytest.raises(JobFailed, match="too large to be skipped: it is not valid JSON"):
         run_inline("wordcount", "a.json", options={"field": "rows.text"}, skip_bad=9)
+
+
+@pytest.mark.parametrize("options", [{}, {"by": "document"}, {"by": "folder", "ngram": 2}])
+def test_record_in_parts_is_one_document(options, monkeypatch):
+    import_or_skip("pyarrow", "parquet")
+    write("a.json", json.dumps([{"rows": rows} for rows in (ROWS[:2], ROWS, ROWS[9:], ROWS[:1])]))
+    whole = count("a.json", field="rows.text", arrow=True, on="inline", **options)
+    corpora.cut_small(monkeypatch, Random(1))
+    monkeypatch.setattr(json_documents, "PART_BYTES", 1000)
+    for place in ({"on": "inline"}, {"workers": 2}):
+        assert count("a.json", field="rows.text", arrow=True, **place, **options) == whole
 
 
 @pytest.mark.parametrize("form", FORMS)

@@ -8,11 +8,14 @@ import tempfile
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from mapreduce.input_jobs import entry_of, offset_of, range_blocks, reader_of, records_in
+from mapreduce.input_jobs import entry_of, offset_of, range_blocks, records_in
 
 from engine.errors import JobFailed
 from engine.mapreduce import Job
 from engine.mapreduce.inputs import blocks
+from engine.mapreduce.inputs.blocks import Reading
+from engine.mapreduce.inputs.documents import DocumentReader
+from engine.mapreduce.inputs.input_files import Selection
 from engine.mapreduce.inputs.task_input import read_whole
 
 
@@ -66,7 +69,8 @@ def test_lines_do_not_depend_on_split_boundaries(data, cuts):
         assert found == oracle(data)
         if b"\n" in data:
             size = min(cuts, default=0) + 1
-            streamed = read_whole(reader_of(Job()), entry_of(file.name), "", size)
+            reader = DocumentReader(Reading("lines", selection=Selection(replaces_invalid=True)))
+            streamed = read_whole(reader, entry_of(file.name), "", size)
             assert records_in(Job(), streamed) == found
 
 

@@ -64,8 +64,14 @@ def test_keys_are_pairs_or_lines_of_the_first_start(store):
     url = "kv://store?prefix=a/"
     run(Request("Swap", (url,), "out", on="inline", reducers=1, job=Swap))
     assert Path("out/mr-out-0").read_text() == "'é\\nx' a/1\nb'\\xff' a/2\n"
-    assert records(url, records="lines") == ["a/1 é x", "a/2 \ufffd"]
-    assert run(Request("wordcount", ("kv://store",), "words", on="inline")).words == 6
+    with pytest.raises(UsageError, match='line 2 is not UTF-8 .*records = "pairs"'):
+        records(url, records="lines")
+    replaces = {"input-replace-invalid": "yes"}
+    assert records(url, records="lines", **replaces) == ["a/1 é x", "a/2 \ufffd"]
+    words = Request(
+        "wordcount", ("kv://store",), "words", on="inline", options=(*replaces.items(),)
+    )
+    assert run(words).words == 6
     assert records("kv://store?prefix=c") == []
     with pytest.raises(UsageError, match='the keys of a store are "pairs" or "lines"'):
         records(url, records="csv")

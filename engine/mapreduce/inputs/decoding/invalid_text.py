@@ -5,6 +5,7 @@ from __future__ import annotations
 from engine.kernels.lines import is_utf8
 from engine.mapreduce.inputs.colour_codes import ESCAPE
 from engine.mapreduce.inputs.file_types import UnreadableFile, is_binary
+from engine.mapreduce.store_url import is_store_url
 
 _ISO_2022 = rb"\x1b\$(?:[@AB][!-~]|[()][A-H])"
 """Matches an escape sequence with which ISO-2022 begins Japanese, Korean or Chinese. Such a text is
@@ -38,6 +39,8 @@ def invalid_text(path: str, place: str, encoding: str, text: bytes, at: int) -> 
     advice = f"name its encoding, as in --encoding {example}"
     if is_binary(text):
         advice = "it is a binary file, so leave it out"
+    elif is_store_url(path):
+        advice = 'read the values as bytes with records = "pairs"'
     elif encoding != "utf-8":
         advice = "check --encoding"
     near = text[max(0, at - _SHOWN_BYTES) : at + _SHOWN_BYTES].decode("utf-8", "replace").strip()
