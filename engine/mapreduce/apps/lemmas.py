@@ -16,7 +16,6 @@ from itertools import batched
 from engine.errors import UsageError
 from engine.mapreduce.apps.lemma_formats import Row, parse_lemmas
 from engine.mapreduce.apps.list_files import read_list_file
-from engine.mapreduce.apps.word_forms import with_straight_apostrophes
 
 BYTES_MAX = 32 << 20
 _PACKED_BYTES_MAX = 10 << 20
@@ -32,7 +31,7 @@ _control = re.compile("[\0-\x08\x0b-\x1f]")
 def read_lemmas(path: str, normalize: Callable[[str], str]) -> bytes:
     """Read the file of `--lemmas`, and return it as a packed list. Raises an EngineError.
 
-    `normalize` converts a text to the case and the spelling that the job's words have.
+    `normalize` converts a text to the case and the spelling in which words are looked up.
     """
     text = read_list_file("--lemmas", path, BYTES_MAX, "a lemma and its forms in each line")
     try:
@@ -52,7 +51,7 @@ def _pack(rows: Iterable[Row], normalize: Callable[[str], str]) -> bytes:
         has_forms = has_forms or any(any(row[1:]) for row in batch)
         lines = _control.sub("", "\n".join(map("\t".join, batch))) + "\n"
         # An ordinary space would make a lemma look like an n-gram.
-        lines = with_straight_apostrophes(normalize(lines)).replace(" ", "\N{NO-BREAK SPACE}")
+        lines = normalize(lines).replace(" ", "\N{NO-BREAK SPACE}")
         pieces.append(compressor.compress(data := lines.encode()))
         memory += len(data) + _FORM_BYTES * data.count(b"\t")
         memory += _LEMMA_BYTES * len({row[0] for row in batch})

@@ -6,10 +6,7 @@ from collections.abc import Callable, Iterable
 
 from engine.errors import UsageError
 from engine.kernels.tokens import FormCache, Tokenizer
-from engine.static_typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from engine.mapreduce.apps.word_finder import WordRule
+from engine.static_typing import Any
 
 STOP_WORD = "\N{SOFT HYPHEN}"
 """Placeholder that replaces every stop word when words are stemmed or lemmatized.
@@ -23,26 +20,32 @@ worker's memory."""
 
 
 class WordForms:
-    """Replaces words by their stems from the Snowball algorithm of `rule`, or else by their lemmas
+    """Replaces words by their stems from the Snowball algorithm `stem`, or else by their lemmas
     from the packed list `lemmas`.
 
-    `offered` is the memory of the worker, and the attribute `memory` says how much of it this
-    object uses. The constructor raises UsageError.
+    `case` is the `form_case` of the job's `WordRule`. `offered` is the memory of the worker, and
+    the attribute `memory` says how much of it this object uses. The constructor raises UsageError.
     """
 
     def __init__(
-        self, rule: WordRule, lemmas: bytes, stop_words: Iterable[str], offered: int
+        self,
+        stem: str,
+        lemmas: bytes,
+        case: str,
+        elisions: Iterable[str],
+        stop_words: Iterable[str],
+        offered: int,
     ) -> None:
         self._stop_words = frozenset(word.encode() for word in stop_words)
-        self._case, self._tokenizer = rule.form_case, Tokenizer(case=rule.form_case)
+        self._case, self._tokenizer = case, Tokenizer(case=case)
         self.memory = offered // _CACHE_SHARE
-        self.replaced = FormCache(self._stem if rule.stem else self._lemma, self.memory).replaced
-        if rule.stem:
-            self._stem_word: Callable[[bytes], bytes] = _load_stemmer(rule.stem).stemWord
+        self.replaced = FormCache(self._stem if stem else self._lemma, self.memory).replaced
+        if stem:
+            self._stem_word: Callable[[bytes], bytes] = _load_stemmer(stem).stemWord
             return
         from engine.mapreduce.apps.lemmas import lemmas_memory, unpack_lemmas
 
-        self._lemmas = unpack_lemmas(lemmas, rule.elisions)
+        self._lemmas = unpack_lemmas(lemmas, elisions)
         self.memory += lemmas_memory(lemmas)
 
     def _lower(self, word: bytes) -> bytes:

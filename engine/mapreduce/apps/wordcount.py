@@ -301,11 +301,12 @@ def lemmas_of(job: Job) -> bytes:
     if job._engine_lemmas is None:
         from engine.kernels.tokens import Tokenizer
         from engine.mapreduce.apps.lemmas import read_lemmas
+        from engine.mapreduce.apps.word_forms import with_straight_apostrophes
 
         assert job._engine_rule is not None
         tokenizer = Tokenizer(case=job._engine_rule.case)
         job._engine_lemmas = read_lemmas(
-            str(path), lambda text: tokenizer.normalized(text.encode())
+            str(path), lambda text: with_straight_apostrophes(tokenizer.normalized(text.encode()))
         )
     return job._engine_lemmas
 
@@ -332,7 +333,7 @@ def make_finder(job: Job, rule: WordRule, isa: str = "", memory: int = 64 << 20)
         return WordFinder(rule, stop_words, isa)
     from engine.mapreduce.apps.word_forms import STOP_WORD, WordForms
 
-    forms = WordForms(rule, lemmas, stop_words, memory)
+    forms = WordForms(rule.stem, lemmas, rule.form_case, rule.elisions, stop_words, memory)
     return WordFinder(rule, [STOP_WORD] if stop_words else [], isa, forms)
 
 
