@@ -156,7 +156,8 @@ def test_command_in_a_wrapped_error_can_be_pasted() -> None:
 def test_suggested_field_can_be_pasted(field: str) -> None:
     Path("a.jsonl").write_text((json.dumps({field: "whale whale sea"}) + "\n") * 3)
     (word,) = re.findall(
-        r"has text in (.*');", run(engine_command("count", "a.jsonl", "--field", "x")).err
+        r"has text in (.*'); correct",
+        run(engine_command("count", "a.jsonl", "--field", "x")).err.partition("the record")[2],
     )
     assert "9 words, 2 distinct" in paste(f"engine count a.jsonl --field {word}")
 

@@ -3,7 +3,8 @@
 ::
 
     lib/engine, lib/msgpack    the engine with its compiled kernels, and what its tasks import
-    lib/isal                   the decoder of gzip, if it is installed here
+    lib/isal                   the decoder of gzip
+    lib/webencodings           the names of encodings in web pages and mail
     files/ABSOLUTE/PATH        the job's file, the user's modules that it imports, its shipped files
     state                      code and values of the job's program, if it has one
     paths                      working directory and import path, as on the driver

@@ -64,7 +64,7 @@ def test_keys_are_pairs_or_lines_of_the_first_start(store):
     url = "kv://store?prefix=a/"
     run(Request("Swap", (url,), "out", on="inline", reducers=1, job=Swap))
     assert Path("out/mr-out-0").read_text() == "'é\\nx' a/1\nb'\\xff' a/2\n"
-    with pytest.raises(UsageError, match='line 2 is not UTF-8 .*records = "pairs"'):
+    with pytest.raises(UsageError, match=r'line 2 is not UTF-8 .*records = "pairs"'):
         records(url, records="lines")
     replaces = {"input-replace-invalid": "yes"}
     assert records(url, records="lines", **replaces) == ["a/1 é x", "a/2 \ufffd"]
