@@ -10,8 +10,8 @@ from itertools import islice, pairwise
 from engine.errors import UsageError
 from engine.kernels.tokens import PADDING, NgramRule, Tokenizer
 from engine.mapreduce.apps.text_job import is_switched_off, ngram_sizes, text_option
+from engine.mapreduce.inputs.file_types import UnreadableFile
 from engine.mapreduce.job import Job
-from engine.mapreduce.messages import InputNote
 from engine.record import Record
 from engine.static_typing import TYPE_CHECKING
 
@@ -177,10 +177,6 @@ class WordFinder:
         lemmas."""
         return memory if self.forms is None else max(memory - self.forms.memory, memory // 4)
 
-    def lemma_notes(self) -> list[InputNote]:
-        """Return no note."""
-        return []
-
     def find(self, text: str) -> list[str]:
         """Return the words or n-grams of a text, in order."""
         found = b"".join(self.terms(text.encode("utf-8", "replace")))
@@ -236,11 +232,12 @@ class WordFinder:
             from engine.extras import install_advice
 
             sample = text.partition("\n")[0][:20]
-            raise UsageError(
-                f"{self.path} has text without spaces between its words ({sample!r}), "
-                "which needs --no-dictionary to count its characters, or the package icu4py; "
-                f"{install_advice('text')}"
-            ) from error
+            message = (
+                f"{self.path} has text without spaces between its words ({sample!r}), which needs "
+                "the package icu4py; count its characters with --no-dictionary, leave it out with "
+                f"--exclude or --skip-unreadable, or {install_advice('text')}"
+            )
+            raise UnreadableFile(message, "needs the package icu4py", name=self.path) from error
         segments = iter(WordBreaker(_FIRST_LINE + text, ""))
         return islice(segments, list(WordBreaker(_FIRST_LINE, "")).index("\n") + 1, None)
 

@@ -137,11 +137,8 @@ class IndexExecutor(_TextExecutor):
         if self._words.keys:
             self.page[progress.PHASE] = progress.MAPPING  # a phase with a heartbeat
             words = self._words.take_words()
-            if self._finder is not None:
-                if left_out := self._finder.stop_words:
-                    words = [word for word in words if word not in left_out]
-                for note in self._finder.lemma_notes():
-                    self._report.note(note)
+            if self._finder is not None and (left_out := self._finder.stop_words):
+                words = [word for word in words if word not in left_out]
             self._feed(pairs, path_to_text(self._name), [words])
 
 

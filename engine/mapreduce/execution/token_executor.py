@@ -340,10 +340,6 @@ class TokenExecutor(CountExecutor):
         self._append(table, group, identifier)
         self._end_section()
 
-    def _finish_map(self) -> None:
-        for note in self._finder.lemma_notes():
-            self._report.note(note)
-
     def _spill(self) -> None:
         self._end_document(is_whole=False)
         self._write_groups()

@@ -118,7 +118,7 @@ def test_plain_text_is_still_cut_into_ranges():
     assert documents.cut(entry_of("in/b.txt"), 3000) is None
 
 
-@pytest.mark.parametrize("name", ["z.pdf", "z.zip", "z.md"])
+@pytest.mark.parametrize("name", ["z.pdf", "z.zip", "z.md", "z.txt"])
 def test_missing_package_ends_the_count_unless_files_are_skipped(name):
     pdf = one_of_each()["a.pdf"]
     files = {"z.pdf": pdf, "z.zip": zipped({"a": "", "b": pdf}), "z.md": "# A", "z.txt": "a 朋友"}

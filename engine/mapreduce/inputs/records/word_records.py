@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from functools import cached_property, partial
 
 from engine.errors import JobFailed
+from engine.kernels.tokens import ITALICS_REACH, prose_cut
 from engine.mapreduce.inputs.blocks import Block, Document, RecordReader
 from engine.mapreduce.inputs.colour_codes import without_colours
 from engine.mapreduce.inputs.decoding.source import Source
@@ -42,14 +43,35 @@ class WordReader(RecordReader):
 
     def record_end(self, document: Document, data: bytes, size: int) -> int:
         """Return the first offset in `data` that is at least `size` and at which the text can be
-        cut without splitting a word, or 0 if there is none."""
+        cut without splitting a word or a phrase in italics, or 0 if there is none."""
         rule = self.reading.word_rule
+        if self._is_prose:
+            return prose_cut(data, size)
         if rule is None:
             end = _space if self.reading.drops_colours else _separator
         else:
             end = _line_end if rule.pattern else _space
         found = end.search(data, size - 1)
         return found.end() if found else 0
+
+    def first_record(self, document: Document, file: BinaryIO, start: int, end: int) -> int:
+        """Return the first offset from `start` on at which the text can be cut, or `end` if the
+        search reaches `end` without finding one."""
+        if not start or not self._is_prose:
+            return super().first_record(document, file, start, end)
+        for at in range(start, end, 2 * ITALICS_REACH):
+            first = max(at - ITALICS_REACH, 0)
+            data = os.pread(file.fileno(), 4 * ITALICS_REACH, first)
+            if found := prose_cut(data, at - first):
+                return first + found
+            if len(data) < 4 * ITALICS_REACH:
+                break
+        return end
+
+    @cached_property
+    def _is_prose(self) -> bool:
+        rule = self.reading.word_rule
+        return rule is not None and rule.words == "prose" and not rule.pattern
 
     def too_long(self, offset: int) -> str:
         """Return the error message for a word near `offset` that is longer than 64 MiB."""
@@ -123,7 +145,7 @@ class WordReader(RecordReader):
             text = read(end - start, start)
             if not start:
                 return self._context_of(block, before, text)[0]
-            if cut := self.record_end(block.document, text, 1):
+            if cut := self.record_end(block.document, text, ITALICS_REACH if self._is_prose else 1):
                 context, is_complete = self._context_of(block, b"", text[cut - 1 :])
                 if is_complete:
                     return context

@@ -1,0 +1,25 @@
+"""Phrases in italics are found wherever the input is cut."""
+
+import gzip
+from random import Random
+
+import pytest
+from mapreduce.corpora import counts, cut_small, write
+
+from engine.mapreduce import count
+
+PIECES = ["_Moby Dick_", "_a long\nphrase in italics_,", "from_", "\n\n_private\n\n", "word"]
+PLAIN = [piece.replace("_", "") if piece.count("_") == 2 else piece for piece in PIECES]
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("ngram", [1, "1-3"])
+def test_count_is_that_of_the_text_without_the_marks(seed, ngram, monkeypatch):
+    rng = Random(seed)
+    chosen = rng.choices(range(len(PIECES)), k=4000)
+    text, plain = (" ".join(pieces[at] for at in chosen) for pieces in (PIECES, PLAIN))
+    expected = count(write("plain.txt", plain), words="unicode", ngram=ngram)
+    cut_small(monkeypatch, rng)
+    for name in (write("a.txt", text), write("a.txt.gz", gzip.compress(text.encode()))):
+        assert count(name, ngram=ngram, on="local", workers=2) == expected
+    assert counts("a.txt", job="index", words="prose", ngram=ngram).keys() == expected.keys()
