@@ -58,21 +58,22 @@ def umask() -> int:
         ({"app": "wordcuont"}, NotFoundError, "wordcuont"),
         ({"options": (("colour", "red"),)}, UsageError, "colour"),
         ({"out": "in"}, RefusedError, "not empty"),
-        ({"out": "in/deep"}, None, ""),
-        ({"inputs": (".",)}, None, ""),
     ],
 )
 def test_refused_job_leaves_no_files(folder, changes, error, text):
-    if error is None:
-        run(request(**changes))
-        (folder / "out").mkdir(exist_ok=True)
-        with pytest.raises(UsageError, match="inside --out"):
-            run(request(**changes, force=True))
-        return
     with pytest.raises(error, match=text):
         run(request(**changes))
     assert sorted(os.listdir(folder)) == ["in"]
     assert sorted(os.listdir("in")) == ["a.txt", "b.txt"]
+
+
+@pytest.mark.usefixtures("folder")
+@pytest.mark.parametrize(("name", "out"), [("in", "in/deep"), (".", "out")])
+def test_job_does_not_read_the_output_that_it_replaces(name, out):
+    first = run(request(inputs=(name,), out=out))
+    assert run(request(inputs=(name,), out=out, force=True)).words == first.words
+    with pytest.raises(UsageError, match="inside --out"):
+        run(request(inputs=(name, out), out=out, force=True))
 
 
 def test_resume_of_finished_job_compares_its_arguments(folder):

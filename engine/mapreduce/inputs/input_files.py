@@ -188,7 +188,7 @@ def is_marker(name: str) -> bool:
     count these, since they come and go while jobs run."""
     if name.startswith(_COMMIT_PREFIXES):
         return any(name.removeprefix(prefix).isdecimal() for prefix in _COMMIT_PREFIXES)
-    if name[:1] == "." and (name.startswith(".engine-") or name.endswith(".manifest.json")):
+    if name[:1] == "." and (".engine-" in name or name.endswith(".manifest.json")):
         return True
     return name in _MARKERS or name.endswith(FOLDER_MARKER)
 

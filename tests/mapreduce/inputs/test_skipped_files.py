@@ -84,6 +84,12 @@ def test_summary_counts_hidden_files_without_a_warning(command):
     assert notes["documents"]["hidden"]["skipped"] == 2
 
 
+def test_count_does_not_count_its_own_work_folder():
+    make("one", "a.txt")
+    done = support.engine("count", "in", "--out", "in/a.csv", "--exclude", "a.csv")
+    assert (done.code, "hidden" in done.out) == (0, False)
+
+
 def test_counts_are_exact_for_bundles_and_after_a_resume():
     names = [name for n in range(3000) for name in (f"{n}.txt", f"._{n}.txt", f".git/{n}")]
     write("in/a.tar", tar_of([(name, b"one\n") for name in names]))
