@@ -7,6 +7,7 @@ import pytest
 from mapreduce.text.sample_documents import counts_of, extract, mail, mbox, write
 from support import engine
 
+from engine.errors import UsageError
 from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.extraction import kinds
 from engine.mapreduce.inputs.extraction import mail as reader
@@ -142,6 +143,12 @@ def test_text_that_cannot_be_read_is_refused(data, reason):
         reader.mail_text(data, "")
     partial = reader.mail_text(mixed(mail("a"), data), "")
     assert (partial.text, reason in partial.reason) == (b"a", True)
+
+
+@pytest.mark.parametrize("size", [1, 10_000], ids=["in the worker", "in the helper process"])
+def test_undeclared_encoding_is_refused(size):
+    with pytest.raises(UsageError, match="--encoding"):
+        extract({"a.eml": mail(b"caf\xe9 " * size)})
 
 
 def test_second_message_after_the_last_part_is_not_lost_silently():

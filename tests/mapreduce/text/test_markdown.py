@@ -112,6 +112,7 @@ BLOCKS = (
     "<table>\n<b>\n\na\n\nb\n<tr><td>c<td>d</table></b>",
     "$$\n- a\n$$\n2. b\nc",
     "[z]: /a\n2. b\nc",
+    "<pre>\n" + "[a](b)\n\nc\n\n" * 3 + "</pre>",
     "- top\n\n" + "    - [a](https://b.org)\n\n" * 5,
     "|a|b|\n|-|-|\n" + "|c|`d|e`|f|\n" * 5,
     "~~~\n" + "[a](b)\n  c\n" * 5 + "\nd\n~~~",

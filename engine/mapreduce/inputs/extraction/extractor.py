@@ -7,6 +7,7 @@ cutting, and leaves the slow extraction to other workers.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -18,7 +19,12 @@ from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.document_counts import EMPTY, SKIPPED, count_note
 from engine.mapreduce.inputs.extraction import kinds
 from engine.mapreduce.inputs.extraction.kinds import KINDS, NoText, Page, PartialText, Refusal
-from engine.mapreduce.inputs.extraction.process import ExtractionProcess, ProcessKilled, function_of
+from engine.mapreduce.inputs.extraction.process import (
+    ExtractionProcess,
+    ProcessKilled,
+    function_of,
+    with_invalid_bytes,
+)
 from engine.mapreduce.inputs.file_types import UnreadableFile
 from engine.mapreduce.messages import InputNote
 from engine.static_typing import BinaryIO
@@ -31,6 +37,8 @@ SECTION_BYTES = 1 << 20
 """A Markdown document above this size is extracted in sections of this size, by the worker that
 decompresses it. Rendering a table can take 300 times its size in memory."""
 _RETRIES = 2
+_SHORT_MAIL_BYTES = 8 << 10
+_other_type = re.compile(rb"(?i)-type\s*+:(?! text/plain[;\r\n])").search
 
 Note = Callable[[InputNote], object]
 type Opener = Callable[[], BinaryIO | None]
@@ -134,7 +142,7 @@ class Extractor:
         `note`, and return b""."""
         if block.offset:
             raise _refused(block.document, Refusal(*block.document.layout))
-        if len(block.data) <= KINDS[block.document.kind].in_worker_bytes_max:
+        if _needs_no_limits(block.document.kind, block.data):
             return self._text(block.document, [block.data], note, in_worker=True)
         return _retry(partial(self._text, block.document, [block.data], note))
 
@@ -146,6 +154,7 @@ class Extractor:
         try:
             if in_worker:
                 text = function_of(KINDS[kind].extract)(b"".join(pieces), *arguments)
+                text = with_invalid_bytes(text) if isinstance(text, bytes) else text
             elif KINDS[kind].extract:
                 text = self._process.extract(kind, pieces, arguments)
             else:
@@ -162,11 +171,19 @@ class Extractor:
         if isinstance(text, PartialText):
             note(InputNote(PARTLY_READ, _shown(document), 1, detail=text.reason))
             assert isinstance(text.text, bytes), text  # the process has encoded it
-            text = text.text
+            text = with_invalid_bytes(text.text)
         if text and not text.isspace():
             return text
         _note_empty(document, note)
         return b""
+
+
+def _needs_no_limits(kind: str, data: bytes) -> bool:
+    """Return whether the worker may extract a document itself. For a short mail in plain text, that
+    takes less time than sending it to the helper process."""
+    if kind == kinds.MAIL:
+        return len(data) <= _SHORT_MAIL_BYTES and 0 not in data and not _other_type(data)
+    return len(data) <= KINDS[kind].in_worker_bytes_max
 
 
 def _size(file: BinaryIO | None) -> int:

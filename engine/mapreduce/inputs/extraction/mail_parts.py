@@ -107,7 +107,7 @@ def _parsed(name: str, value: str) -> str:
 
     try:
         header = default.header_factory(name, value)
-    except (IndexError, ValueError) as error:
+    except (IndexError, ValueError, RecursionError) as error:
         raise Refusal(f"a mail with a damaged header {name}") from error
     if name == _ENCODING:
         return "quoted-printable" if header.cte == "quoted" else str(header.cte)

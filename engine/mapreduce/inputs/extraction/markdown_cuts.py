@@ -22,12 +22,15 @@ from engine.mapreduce.inputs.extraction.markdown_sections import Section
 from engine.mapreduce.inputs.extraction.web_pages import html_text, parse_page
 from engine.record import Record
 
-_PROBE = b"\n\n<input type=hidden id=engine-cut>\n<td id=engine-cell>\n"
-"""An element that the parser of HTML puts into the innermost open element, even into a table; and
-a cell, which it keeps only if a table is open."""
+_DEFINITION = b"[engine-cut]: a"
+_PROBE = b"\n\n%b\n\n<input type=hidden id=engine-cut>\n<td id=engine-cell>\n" % _DEFINITION
+"""Shows the state at a cut. The definition vanishes unless a block of Markdown goes on. The input
+goes into the innermost open element, even into a table, and the cell needs an open table."""
+_last_paragraph = re.compile(rb"(?s).*\n\n(?=[\w#\x80-\xff])").match
 _starts_block = re.compile(rb"(?<=\n\n)[^\s)\]}]|(?<=\n)(?:%b)" % BLOCK_START).match
 _starts_html_block = re.compile(rb"(?i)<(?:tr|td|p|div|li|table|h\d)[\s>]").match
 _starts_row = re.compile(rb"(?i)<t[rd][\s>]").match
+_opens_code = re.compile(rb"(?i)```|~~~|<(?:!--|pre|script|style)").search
 _fence = re.compile(rb"`++|~++")
 _footnote = re.compile(rb'<div class="footnote-definition" id="([^"]*+)">')
 
@@ -59,14 +62,24 @@ def section_text(
         return b""
     source = b"\n\n" + source[0 if matter.text is None else matter.end :]
     changes = list(edits(source))
-    cut = _Cut(len(source)) if is_last else _last_cut(source, changes)
-    if cut is None:
-        return b""
+    for cut in [_Cut(len(source))] if is_last else _candidates(source, changes):
+        if reply := _reply(source, changes, cut, opened, labels):
+            return reply
+    return b""
+
+
+def _reply(
+    source: bytes, changes: list[Edit], cut: _Cut, opened: str, labels: tuple[str, ...]
+) -> bytes:
+    """Return the result of `section_text` for a cut, or b"" if the cut is not safe."""
+    is_last = cut.at == len(source)
     plain = edited(source[: cut.at], changes) + cut.closing
     page, has_unclosed = markdown.rendered(plain if is_last else plain + _PROBE, labels)
     page = opened.encode() + page
-    left_open = "" if is_last else _open_elements(page)
-    if left_open is None or (has_unclosed and not is_last):
+    if not is_last and (has_unclosed or _DEFINITION in page):
+        return b""
+    has_html = not is_last and (opened or b"<" in plain)
+    if (left_open := _open_elements(page) if has_html else "") is None:
         return b""
     if _starts_row(source, cut.at) and not cut.closing and "<table" not in left_open:
         return b""  # outside a table, a row does not end the text before it
@@ -75,6 +88,16 @@ def section_text(
     rest = (cut.opening + source[cut.at :]).decode()
     section = Section(rest, left_open, cut.separator, defined)
     return b"%b\n%b" % (json.dumps(section).encode(), html_text(page, "", "utf-8"))
+
+
+def _candidates(source: bytes, changes: list[Edit]) -> Iterator[_Cut]:
+    """Yield the places to try. The first needs no parser, and is safe in most documents."""
+    at = found.end() if (found := _last_paragraph(source)) else 0
+    in_doubt = any(start < at < end or _opens_code(source, start, end) for start, end, _ in changes)
+    if at > max(2, len(source) // 2) and not in_doubt:
+        yield _Cut(at)
+    if cut := _last_cut(source, changes):
+        yield cut
 
 
 def _last_cut(source: bytes, changes: list[Edit]) -> _Cut | None:

@@ -199,4 +199,9 @@ def _extract(
         return _FAILED, b"", f"damaged ({str(error) or type(error).__name__:.200})"
     if len(text) > RECORD_BYTES_MAX:
         return _REFUSED, b"", f"over the limit of {RECORD_BYTES_MAX >> 20} MiB of text"
-    return _TEXT, text.replace(MALFORMED, b"\xff") if MALFORMED[0] in text else text, reason
+    return _TEXT, with_invalid_bytes(text), reason
+
+
+def with_invalid_bytes(text: bytes) -> bytes:
+    """Replace each `MALFORMED` in an extracted text by a byte that is invalid in UTF-8."""
+    return text.replace(MALFORMED, b"\xff") if MALFORMED[0] in text else text
