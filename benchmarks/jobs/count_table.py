@@ -7,7 +7,7 @@
   with `CountVectorizer`, which writes no matrix.
 * `collocations` compares `--collocations` with `--ngram 1-2`, both printed and written as CSV. It
   also runs NLTK's `BigramCollocationFinder` once, which writes no table.
-* `words` compares `--words prose` and `--stem english` with the defaults, all written as CSV.
+* `words` compares `--words unicode` and `--stem english` with the defaults, all written as CSV.
 
 The words of this text are its runs of letters and digits. The CSV is checked against a table made
 in plain Python. In the Parquet file, the totals of all words and the rows of about 50 documents are
@@ -159,12 +159,12 @@ class CountTable(Corpora):
         import_module("Stemmer")
         title, given = f"words of {size_name(self.text.bytes)}", self.text.inputs
         taking = [self.count(given, "answer.csv", self.check_csv)]
-        checks = {"--words=prose": self.check_csv, "--stem=english": self.check_stems}
+        checks = {"--words=unicode": self.check_csv, "--stem=english": self.check_stems}
         for flag, check in checks.items():
             taking.append(self.count(given, "answer.csv", check, flag)._replace(name=flag))
         results = self.measure(self.text.bytes, taking, [given], self.options.rounds)
         rows = self.add_rows(title, *results)
-        self.add_ratio(title, rows, "--words=prose", ["engine count"], 1.1)
+        self.add_ratio(title, rows, "--words=unicode", ["engine count"], 1.1)
         self.add_ratio(title, rows, "--stem=english", ["engine count"], 1.5)
 
     def documents(self) -> None:

@@ -37,15 +37,23 @@ SUCCESS, TEMPORARY = "_SUCCESS", "_temporary"
 """Names in an output folder of Spark or Hadoop: the marker of a finished job, and the folder in
 which a running job writes."""
 _MARKERS = frozenset(
-    (SUCCESS, TEMPORARY, UPLOADING, "_manifest.json", "_source.json", ".job", ".steps")
+    (
+        SUCCESS,
+        TEMPORARY,
+        UPLOADING,
+        "_manifest.json",
+        "_source.json",
+        "_counts.tsv",
+        ".job",
+        ".steps",
+    )
 )
 """Names with which engine, Spark and Hadoop record the state of a folder."""
 _OF_TOOLS = frozenset((
-    "__pycache__", "__MACOSX", "_counts.tsv", "_metadata", "_common_metadata", "_spark_metadata",
+    "__pycache__", "__MACOSX", "_metadata", "_common_metadata", "_spark_metadata",
     "_delta_log", "_symlink_format_manifest", "_impala_insert_staging", "_orc_acid_version",
 ))  # fmt: skip
-"""Further files and folders that programs keep for themselves. `_counts.tsv` has the expected
-counts of a corpus of `engine data`."""
+"""Further files and folders that programs keep for themselves."""
 _COMMIT_PREFIXES = ("_started_", "_committed_vacuum", "_committed_")
 """Beginnings of the markers of Databricks, which end with the number of a transaction."""
 MAILDIR_FOLDERS = ("cur", "new", "tmp")

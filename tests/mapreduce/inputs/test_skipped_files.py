@@ -16,7 +16,6 @@ from mapreduce.input_jobs import leave_killed_job
 
 from engine.errors import NotFoundError, UsageError
 from engine.mapreduce import client, run
-from engine.mapreduce.inputs.listing import find_inputs
 from engine.mapreduce.inputs.maildir import is_message
 
 forms = pytest.mark.parametrize("form", ["in", "in/*", "in/**/*", "tar", "zip"])
@@ -136,8 +135,9 @@ def test_pattern_enters_the_dotted_folders_of_a_maildir():
 
 def test_message_is_recognized_without_headers_of_a_mail_program():
     make_maildir().add("Subject: a\n\nb\n")
-    paths = [entry.path for entry in find_inputs(["in/Maildir"])]
-    assert [is_message(path, Path(path).read_bytes()) for path in paths] == [True] * 5
+    result = run("wordcount", "in/Maildir", options={"extract": True})
+    assert result.summary.notes["documents"]["mail"]["read"] == 5
+    assert "Subject" not in dict(result)
     assert not is_message("/in/new/memo", b"Subject: a\n\nb\n")
     assert not is_message("/in/new/1700000000.log", b"a line\n")
 
