@@ -18,14 +18,14 @@ SPEED_OR_RESOURCES = {
     "counting/work_folder.py:_choose_remote_parent": "the local disk is used instead of a URL",
     "counting/work_folder.py:_remove_remote": "temporary files are left",
     "fingerprint.py:compare_work": "a resumed job starts over",
-    "inputs/remote/remote_requests.py:with_retries": "a server has asked for a pause",
+    "inputs/remote/remote_requests.py:retry": "a server has asked for a pause",
     "planner.py:plan": "a resumed job starts over",
     "planner.py:plan again": "a resumed job starts over",
     "runners.py:_allow_inline": "the job runs on one core",
     "spark/cluster_job.py:before_spooling": "a pipe is saved for the executors",
-    "spark/session.py:_own_session": "the job may wait for cores",
-    "spark/status.py:waiting": "the job waits for an executor",
-    "spark/task_sender.py:probe": "the executors have too little memory",
+    "spark/session.py:_callers_session": "the job may wait for cores",
+    "spark/status.py:_on_no_executor": "the job waits for an executor",
+    "spark/task_sender.py:check_executors": "the executors have too little memory",
 }
 ASKED_TO_SKIP = {
     "cmd/count.py:_print_result": "--skip-bad",
@@ -47,7 +47,7 @@ NOT_IN_A_COUNT = (
 
 
 def places_that_warn():
-    """Yield `file:function` for each statement that warns, and each function that makes warnings."""
+    """Yield `file:function` for each statement that warns, and each maker of warnings."""
     jobs = ROOT / "engine/mapreduce"
     files = {str(path.relative_to(jobs)): path for path in jobs.rglob("*.py")}
     for name, path in (files | {"cmd/count.py": ROOT / "cmd/count.py"}).items():

@@ -542,7 +542,7 @@ class DocumentReader:
         self, file: OpenInput, names: tuple[str, str, str], kind: str, size: int, notes: _Notes
     ) -> Iterator[Block]:
         raw = Document(*names, RAW_DOCUMENT, "", "", (), kind)
-        for found in self._extractor.cut(raw, file.source, notes.append):
+        for found in self._extractor.cut(raw, file.source, notes.append, file.random_access):
             if isinstance(found, Source):
                 yield from self._read_text(self._as_text(raw), found, size, notes.append)
             else:

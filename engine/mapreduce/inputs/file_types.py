@@ -157,10 +157,6 @@ class UnreadableFile(UsageError):
         self.reason, self.kind, self.name = reason, kind, name
 
 
-class PartlyUnreadable(UnreadableFile):
-    pass
-
-
 class DamagedFile(JobFailed):
     """Raised for a damaged or incomplete file. With `--skip-unreadable`, the job skips the file
     instead of failing."""

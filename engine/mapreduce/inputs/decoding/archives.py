@@ -29,7 +29,6 @@ from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.file_types import (
     TAR_HEADER_BYTES,
     UNPACK,
-    PartlyUnreadable,
     UnreadableFile,
     check_zip_supported,
     is_tar_header,
@@ -130,7 +129,7 @@ class TarArchive:
                 limit = tar_headers.EXTENDED_BYTES_MAX >> 20
                 what = f"a name or attributes of {size:,} bytes, over the limit of {limit} MiB"
             message = f"{self._path} has a member with {what}; {UNPACK}."
-            raise PartlyUnreadable(message, "headers over the limit") from None
+            raise UnreadableFile(message, "headers over the limit") from None
         return entry
 
     def _scan_bundle(self) -> int:

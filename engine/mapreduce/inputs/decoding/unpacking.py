@@ -20,7 +20,6 @@ from engine.mapreduce.inputs.document_counts import SKIPPED, count_note
 from engine.mapreduce.inputs.file_types import (
     TAR_HEADER_BYTES,
     DamagedFile,
-    PartlyUnreadable,
     UnreadableFile,
     is_packed,
     is_plain_file,
@@ -57,10 +56,6 @@ its end is refused."""
 
 _Members = list[tuple[str, Callable[[], Source]]]
 """The name of each file of a zip archive, and the function that opens it."""
-
-
-class DamagedDocument(DamagedInput):
-    """Raised for a damaged zip file whose name does not end in `.zip`, such as a docx file."""
 
 
 class OpenInput(Record):
@@ -202,10 +197,6 @@ class Unpacker:
                     if not (error.kind and self._keeps_documents):
                         raise
                     return _reopened(found, file)._replace(kind=error.kind), name, None
-                except DamagedInput as error:
-                    if not name.lower().endswith(".zip"):
-                        raise DamagedDocument(*error.args) from error
-                    raise
                 files, names = archive.choose(None, self._scratch)
                 only = files if len(files) == 1 and JOB_OUTPUTS not in names.skipped() else []
                 if self._paths:
@@ -336,7 +327,7 @@ class Unpacker:
             raise
         self._check_end(names)
         if archive.ignored_bytes > _TAR_RECORD_BYTES:
-            raise PartlyUnreadable(
+            raise UnreadableFile(
                 f"{tar.path} has {archive.ignored_bytes:,} bytes after the end of the archive, "
                 "which may be further members; copy the file again.",
                 "data after its end",

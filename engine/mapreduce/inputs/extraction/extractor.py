@@ -162,8 +162,6 @@ class Extractor:
             if isinstance(text, PartialText) and not self._skips:
                 raise Refusal(text.reason)
         except Refusal as error:
-            if not self._skips:  # the job ends
-                self.close()
             raise _refused(document, error) from error
         except NoText:
             note(count_note(kind, SKIPPED))
@@ -204,7 +202,7 @@ def _stream(document: Document, pieces: Iterable[bytes], note: Note) -> Iterator
             has_text = True
             yield piece
     except Refusal as error:
-        raise _refused(document, error, file_types.PartlyUnreadable) from error
+        raise _refused(document, error) from error
     if not has_text:
         _note_empty(document, note)
 
@@ -264,10 +262,8 @@ def _shown(document: Document) -> str:
     return f"{document.name:.200} in {document.location}" if document.location else document.path
 
 
-def _refused(
-    document: Document, reason: Refusal, cls: type[UnreadableFile] = UnreadableFile
-) -> UnreadableFile:
+def _refused(document: Document, reason: Refusal) -> UnreadableFile:
     shown = _shown(document)
     flags = "--skip-unreadable" if document.location else file_types.FLAGS_THAT_LEAVE_OUT
     message = f"{shown} is {reason}; leave it out with {flags}."
-    return cls(message, str(reason), document.kind, shown)
+    return UnreadableFile(message, str(reason), document.kind, shown)

@@ -137,8 +137,7 @@ class Refusal(Exception):
 
 
 class NoText(Exception):
-    """Raised if a page of a dump, or a mail, turns out to have no text. It is skipped. If the
-    exception has a message, a warning names the document with that reason."""
+    """Raised if a page of a crawl turns out to have no text, like a picture. It is skipped."""
 
 
 # --- detection -----------------------------------------------------------------------------------
@@ -202,7 +201,7 @@ def _content_pattern() -> re.Pattern[bytes]:
 
 MBOX_DATE = rb"(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun),? \w{1,3}  ?\w{1,3} (?:\d{4} )?\d\d?:\d\d"
 """Pattern for the date in the `From ` line that begins each message of an mbox file."""
-_HEADERS = rb"(From .*\n)?(?:[!-9;-~]++:.*\n(?:[ \t].*\n)*+){2,}+(?=\r?\n|.*\Z)"
+_HEADERS = rb"(From .*\n(?:>From .*\n)?)?(?:[!-9;-~]++:.*\n(?:[ \t].*\n)*+){2,}+(?=\r?\n|.*\Z)"
 _MACHINE_HEADERS = (
     rb"From .{0,200} " + MBOX_DATE,
     rb"(?:message-id|return-path):\s*<",
@@ -354,15 +353,6 @@ def missing_package(kind: str) -> str:
     from importlib.util import find_spec
 
     return next((name for name in KINDS[kind].packages if find_spec(name) is None), "")
-
-
-def install_command_for(kind: str) -> str:
-    """Return the command that installs the packages which are needed to extract this kind of
-    document."""
-    from engine.extras import PACKAGES, install_command
-
-    packages = KINDS[kind].packages
-    return install_command(*(one for one in PACKAGES["text"] if one.startswith(packages)))
 
 
 def is_unavailable(kind: str) -> bool:
