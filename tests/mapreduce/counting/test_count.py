@@ -194,7 +194,7 @@ def test_mistake_is_one_sentence_and_leaves_nothing(count, texts, code, text, wo
 
 @pytest.mark.parametrize(
     "words",
-    [". --out _f.csv", ". --out f.csv --include *.txt", "texts/*.txt --out texts/f.csv"],
+    [". --out .f.csv", ". --out f.csv --include *.txt", "texts/*.txt --out texts/f.csv"],
 )
 def test_table_that_no_input_selects_may_be_beside_the_inputs(count, texts, words):
     for _ in range(2):

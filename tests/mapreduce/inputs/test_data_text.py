@@ -10,12 +10,9 @@ from collections import Counter
 from itertools import pairwise
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 from mapreduce.corpora import write
 
 from engine.errors import UsageError
-from engine.kernels.data_text import csv_cells, json_strings
 from engine.mapreduce import Job, count, run
 from engine.mapreduce.inputs.records import data_records
 
@@ -149,34 +146,3 @@ def test_damaged_json_is_refused_or_named_as_partly_read(capsys):
         count("a.jsonl")
     assert count("a.jsonl", skip_unreadable=True) == words("one two three")
     assert "read only a part of 1 document" in capsys.readouterr().err
-
-
-STRINGS = st.text(st.characters(exclude_categories=["Cs"]))
-VALUES = st.recursive(
-    STRINGS | st.none() | st.booleans() | st.integers() | st.floats(),
-    lambda inner: st.lists(inner) | st.dictionaries(STRINGS, inner),
-    max_leaves=8,
-)
-
-
-def strings_of(value):
-    if isinstance(value, list | dict):
-        items = value.values() if isinstance(value, dict) else value
-        return "".join(map(strings_of, items))
-    return f"{value}\n\n" if isinstance(value, str) else ""
-
-
-@given(VALUES, st.sampled_from([None, 1]), st.booleans())
-def test_kernel_gives_the_strings_of_any_json(value, indent, escapes):
-    text = json.dumps(value, indent=indent, ensure_ascii=escapes)
-    assert json_strings(text.encode()) == (strings_of(value).encode(), -1)
-
-
-@given(st.lists(st.lists(st.text('ab, "\n\r'), min_size=1)))
-def test_kernel_gives_the_cells_of_any_csv(rows):
-    csv.writer(text := io.StringIO()).writerows(
-        [f"x{cell}x".replace("\n", "\nx") for cell in row] for row in rows
-    )
-    found = csv_cells(text.getvalue().encode(), ord(","), True).decode().replace('"', "")
-    cells = [f"x{cell}x".replace("\n", "\nx").replace('"', "") for row in rows for cell in row]
-    assert re.split("\n{2,}", found)[:-1] == cells

@@ -218,11 +218,9 @@ def _retry[Result](extract: Callable[[], Result]) -> Result:
 
 def _note_empty(document: Document, note: Note) -> None:
     """Report a document without text: send one `InputNote` that counts it, and one that names it in
-    a warning."""
-    is_pdf = document.kind == kinds.PDF
-    reason = "if it is scanned, it needs OCR" if is_pdf else f"empty {document.kind}"
+    the summary."""
     note(count_note(document.kind, EMPTY))
-    note(InputNote(NO_TEXT, _shown(document), 1, detail=reason))
+    note(InputNote(NO_TEXT, _shown(document), 1, detail=f"empty {document.kind}"))
 
 
 def _bundle_dump(dump: Document, source: Source, note: Note) -> Iterator[Block]:
