@@ -43,7 +43,6 @@ from engine.mapreduce.execution.native_executor import (
 )
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.colour_codes import ESCAPE, without_colours
-from engine.mapreduce.inputs.records.json_documents import record_of_part
 from engine.mapreduce.job import Job
 from engine.mapreduce.messages import JobConfig, Map, Reduce, Scanned
 from engine.mapreduce.request import memory_to_fill
@@ -182,6 +181,8 @@ class TokenExecutor(CountExecutor):
 
     def _read_records(self, task: Map, block: Block) -> None:
         """Count the words in `--field` of each record, with each record as a document."""
+        from engine.mapreduce.inputs.records.json_documents import record_of_part
+
         text, ends, values = self._documents_of(block)
         if self.documents.reading.drops_colours and ESCAPE in text:
             texts = [without_colours(text[start:end]) for start, end in pairwise([0, *ends])]

@@ -9,7 +9,6 @@ from functools import cache
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.document_counts import BINARY_FILE
 from engine.mapreduce.inputs.input_files import HEAD_BYTES, InputFile, is_url
-from engine.mapreduce.inputs.maildir import is_message
 from engine.mapreduce.inputs.records.record_formats import (
     CSV_TEXT,
     JSON_TEXT,
@@ -243,8 +242,11 @@ def kind_of(name: str, head: bytes) -> str:
         return ""
     if head.startswith(file_types.OLD_OFFICE):  # also if it is named .docx
         return BINARY_FILE
-    if is_message(name, head):
-        return MAIL
+    if "cur/" in name or "new/" in name:
+        from engine.mapreduce.inputs.maildir import is_message
+
+        if is_message(name, head):
+            return MAIL
     is_txt = name.endswith(".txt")
     named = "" if is_txt else kind_by_name(name)
     if head.find(0, 0, HEAD_BYTES) >= 0 and not head.startswith((b"%PDF-", b"WARC/")):
