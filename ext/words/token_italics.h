@@ -116,7 +116,8 @@ static int remove_italics(const uint8_t *text, const uint8_t *end, token_buffer 
  * italics, and has ITALICS_REACH bytes after it. Returns 0 if there is none. */
 static size_t cut_outside_italics(const uint8_t *text, size_t start, size_t size) {
     for (size_t cut = start ? start : 1; cut + ITALICS_REACH <= size; cut++) {
-        if (text[cut - 1] > ' ' || (cut > 1 && is_assigned(text + cut - 2, text + size))) continue;
+        if (text[cut - 1] > ' ' || text[cut - 1] == 0x1B) continue; /* 0x1B begins a colour code */
+        if (cut > 1 && is_assigned(text + cut - 2, text + size)) continue;
         const uint8_t *last = memchr(text + cut, '_', ITALICS_BYTES_MAX);
         if (!last || !italics_start(text, last, text + size)) return cut;
         cut = (size_t)(last - text);

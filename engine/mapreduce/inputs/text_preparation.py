@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property
 
+from engine.kernels.lines import is_utf8
 from engine.mapreduce.document_names import REPLACED
 from engine.mapreduce.inputs.blocks import Block, Document, Reading, RecordReader
 from engine.mapreduce.inputs.colour_codes import ESCAPE, without_colours
@@ -56,13 +57,15 @@ class TextPreparation:
         document = block.document
         if FORMATS[document.format].content != TEXT:
             return block
-        if first_invalid(block.data) >= 0:
-            self.check(document, block.data[block.context :], block.offset)
-        if document.kind in DATA_TEXTS:
+        is_data = document.kind in DATA_TEXTS
+        if not is_data and ESCAPE not in block.data and is_utf8(block.data):
+            return block
+        self.check(document, block.data[block.context :], block.offset)
+        if is_data:
             text = self._data_reader(document.kind).text(block)
             block = block._replace(document=document._replace(format=self._reading.records))
             block = block._replace(data=text)
-        if self._reading.drops_colours and ESCAPE in block.data and not self._reading.field:
+        if self._reading.drops_colours and not self._reading.field:
             return block._replace(data=without_colours(block.data))
         return block
 

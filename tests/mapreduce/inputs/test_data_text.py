@@ -107,7 +107,7 @@ def test_words_of_a_file(name, text, expected):
 
 @pytest.mark.parametrize("rule", ["prose", "marks"])
 def test_colour_codes_go_wherever_the_log_is_cut(rule):
-    write("a.log", "\x1b[1;31mred\x1b[0m\x1b[38;5;200mder\x1b[m " * 30_000)
+    write("a.log", ("\x1b[1;31mred" + "\x1b[38;5;200m" * 9 + "der\x1b[m ") * 30_000)
     found = count("a.log", ngram="2", words=rule, workers=2)
     assert found == {"redder redder": 29_999}
     options = {"extract": True, "ngram": 2, "words": rule}
