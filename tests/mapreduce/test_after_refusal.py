@@ -119,3 +119,11 @@ def test_listing_names_the_unreadable_documents_before_the_work_begins(read):
     ):
         count("in", on="inline")
     assert read == []
+
+
+@pytest.mark.parametrize("extract", [True, False])
+def test_listing_shows_a_pdf_that_the_job_cannot_read(extract, read):
+    os.truncate(write("in/z.pdf", "%PDF-1.7"), 513 << 20)
+    with pytest.raises(UsageError, match=r"z\.pdf is .*--skip-unreadable"):
+        run("index", "in", options={"extract": extract}, on="inline")
+    assert read == []

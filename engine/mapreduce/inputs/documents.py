@@ -527,10 +527,10 @@ class DocumentReader:
     def check_listed(self, inputs: Iterable[InputFile]) -> None:
         """Raise UnreadableFile if the name of an input already shows that the job would end at
         it."""
-        if self._kind_of and not self._skips:
+        if self.counts_documents and not self._skips:
             from engine.mapreduce.inputs.early_refusals import check_listed
 
-            check_listed(inputs, self._with_advice)
+            check_listed(inputs, self._with_advice, extracts=bool(self._kind_of))
 
     def close(self) -> None:
         """Stop the helper process that extracts text from documents. It starts again when it is

@@ -1,29 +1,33 @@
-"""Refuses, before any work begins, the inputs whose names show that they cannot be read."""
+"""Refuses, before any work begins, the inputs whose names and sizes show that they cannot be
+read."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 
 from engine.mapreduce.inputs import file_types
-from engine.mapreduce.inputs.extraction import kinds
 from engine.mapreduce.inputs.file_types import UnreadableFile
 from engine.mapreduce.inputs.input_files import HEAD_BYTES, InputFile, is_url
-from engine.mapreduce.inputs.records.record_formats import format_suffix
 
 _SHOWN_MAX = 5
-_UNSUPPORTED_SUFFIXES = frozenset(
-    """.rtf .doc .xls .ppt .xlsx .xlsm .odp .ods .pages .numbers .key .msg .7z .rar .parquet .orc
-    .avro .arrow .feather .h5 .hdf5 .db .sqlite .sqlite3 .duckdb""".split()  # noqa: SIM905
-)
+_NOT_PLAIN = (
+    *file_types.ZIPPED_DOCUMENTS, ".pdf", ".rtf", ".doc", ".xls", ".ppt", ".xlsm", ".pages",
+    ".numbers", ".key", ".msg", ".7z", ".rar", ".parquet", ".orc", ".avro", ".arrow", ".feather",
+    ".h5", ".hdf5", ".db", ".sqlite", ".sqlite3", ".duckdb",
+)  # fmt: skip
+"""Suffixes of the formats that `file_types` recognises as no plain text."""
 
 
 def check_listed(
-    inputs: Iterable[InputFile], with_advice: Callable[[UnreadableFile], UnreadableFile]
+    inputs: Iterable[InputFile],
+    with_advice: Callable[[UnreadableFile], UnreadableFile],
+    *,
+    extracts: bool,
 ) -> None:
-    """Raise UnreadableFile if a job that extracts text has local files in unsupported formats, or
-    files that need a missing package. Only files with a telling suffix are opened."""
-    errors = list(_errors(inputs))
-    if not errors:
+    """Raise UnreadableFile if a job that reads text has files in unsupported formats, over a limit,
+    or in need of a missing package. Only files with a telling suffix are opened."""
+    if not (errors := list(_errors(inputs, extracts))):
         return
     first, others = with_advice(errors[0][1]), errors[1:]
     if others:
@@ -33,42 +37,53 @@ def check_listed(
     raise first
 
 
-def _errors(inputs: Iterable[InputFile]) -> Iterator[tuple[str, UnreadableFile]]:
+def _errors(inputs: Iterable[InputFile], extracts: bool) -> Iterator[tuple[str, UnreadableFile]]:
     for entry in inputs:
         if entry.path.endswith(".txt"):
             continue
-        named = kinds.kind_by_name(entry.path)
-        is_unreadable = named in kinds.KINDS and kinds.is_unavailable(named)
-        if is_unreadable or format_suffix(entry.path) in _UNSUPPORTED_SUFFIXES:
-            try:
-                _check(entry, named)
-            except UnreadableFile as error:
-                yield entry.path, error
+        try:
+            if extracts and _check_document(entry):
+                continue
+            if entry.path.lower().endswith(_NOT_PLAIN) and not is_url(entry.source):
+                _check_format(entry, extracts)
+        except UnreadableFile as error:
+            yield entry.path, error
 
 
-def _check(entry: InputFile, named: str) -> None:
+def _check_document(entry: InputFile) -> bool:
+    """Check a file that is named like a document whose text is extracted. Returns False for any
+    other file."""
+    from engine.mapreduce.inputs.extraction import kinds
+
+    if (kind := kinds.kind_by_name(entry.path)) not in kinds.KINDS:
+        return False
+    row = kinds.KINDS[kind]
+    is_stream = row.cut or row.sections or kind == kinds.XML
+    is_too_large = not is_stream and entry.size > row.bytes_max
+    if not is_too_large and not kinds.is_unavailable(kind):
+        return True
     if not is_url(entry.source):
-        with open(entry.source or entry.path, "rb") as file:
-            head = file.read(HEAD_BYTES)
-        if not file_types.is_packed(entry.path, head):
-            named = kinds.kind_of(entry.path, head)
-        elif not named and head.startswith(file_types.ZIP):
-            _check_zip(entry)
-        if named not in kinds.KINDS:
-            file_types.check_supported(entry.path, head)
-    if named in kinds.KINDS:
-        kinds.check_installed(entry.path, named)
+        head = _head(entry)
+        if not file_types.is_packed(entry.path, head) and kinds.kind_of(entry.path, head) != kind:
+            return True
+    kinds.check_installed(entry.path, kind)
+    raise UnreadableFile(f"{entry.path} is {row.too_large}; divide it.")
 
 
-def _check_zip(entry: InputFile) -> None:
-    from contextlib import suppress
-
+def _check_format(entry: InputFile, extracts: bool) -> None:
     from engine.mapreduce.inputs.decoding.archives import ZipArchive
     from engine.mapreduce.inputs.decoding.source import DamagedInput
 
-    with suppress(DamagedInput), open(entry.source or entry.path, "rb") as file:
-        try:
-            ZipArchive(entry.path, file, type(None), None)
-        except UnreadableFile as error:
-            if not error.kind:  # else it is a document under another suffix
-                raise
+    try:
+        file_types.check_supported(entry.path, head := _head(entry))
+        if head.startswith(file_types.ZIP):
+            with suppress(DamagedInput), open(entry.source or entry.path, "rb") as file:
+                ZipArchive(entry.path, file, type(None), None)
+    except UnreadableFile as error:
+        if not (extracts and error.kind):  # else it is a document under another suffix
+            raise
+
+
+def _head(entry: InputFile) -> bytes:
+    with open(entry.source or entry.path, "rb") as file:
+        return file.read(HEAD_BYTES)
