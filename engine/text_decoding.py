@@ -7,7 +7,8 @@ import codecs
 from engine.errors import UsageError
 
 _HEAD_BYTES = 4096
-_WIDE_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE)
+WIDE_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE)
+_CONTROL = "[\0-\x08\x0e-\x1a\x1c-\x1f]"
 _FIRST_ASCII = rb"(?s)(?:....)*?(?=\0\0\0.|.\0\0\0)|(?:..)*?(?=\0\s|\s\0)|(?:..)*?(?=.?\0)|"
 """Matches the text before an ASCII character of UTF-32 or UTF-16. White space is preferred, because
 some other characters also have a NUL byte."""
@@ -17,7 +18,7 @@ def unicode_encoding(head: bytes) -> str:
     """Return the codec for a file that begins with `head` if it is text in UTF-16 or UTF-32, with
     or without a byte-order mark. Otherwise return "utf-8"."""
     head = head[:_HEAD_BYTES]
-    is_marked = head.startswith(_WIDE_MARKS)
+    is_marked = head.startswith(WIDE_MARKS)
     if not is_marked and 0 not in head:
         return "utf-8"
     import json
@@ -27,10 +28,23 @@ def unicode_encoding(head: bytes) -> str:
     encoding = json.detect_encoding(head if is_marked else re.sub(_FIRST_ASCII, b"", head, count=1))
     if is_marked:
         return encoding
-    if encoding == "utf-8-sig" or not is_text(head, encoding):
-        return "utf-8"
-    has_separators = is_text(head.replace(b"\0", b"\n"), "utf-8")  # as from `find -print0`
-    return "utf-8" if has_separators and not head.decode(encoding, "ignore").isascii() else encoding
+    return encoding if encoding != "utf-8-sig" and _is_wide(head, encoding) else "utf-8"
+
+
+def _is_wide(head: bytes, encoding: str) -> bool:
+    """Return whether a file without a byte-order mark is text in UTF-16 or UTF-32. It may also be
+    binary, or UTF-8 with NUL bytes, as a log or the output of `find -print0` is."""
+    import re
+
+    if not is_text(head, encoding):
+        return False
+    wide = head.decode(encoding, "ignore")
+    if 2 * len(wide.encode("ascii", "ignore")) > len(wide) or 2 * wide.count(" ") > head.count(
+        b" "
+    ):
+        return True
+    narrow = head.replace(b"\0", b"").decode("utf-8", "replace")
+    return "\ufffd" in narrow[:-1] or 32 * len(re.findall(_CONTROL, narrow)) >= len(narrow)
 
 
 def is_text(head: bytes, encoding: str) -> bool:
@@ -42,7 +56,7 @@ def is_text(head: bytes, encoding: str) -> bool:
         text = codecs.getincrementaldecoder(encoding)().decode(head)
     except UnicodeDecodeError:
         return False
-    return bool(text) and not re.search("[\0-\x08\x0e-\x1a\x1c-\x1f]", text)
+    return bool(text) and not re.search(_CONTROL, text)
 
 
 def decode_text(data: bytes, name: str) -> str:

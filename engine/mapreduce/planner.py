@@ -134,7 +134,7 @@ def output_format_of(request: Request, job: Job | type[Job]) -> OutputFormat:
 def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:
     """Return the configuration of the job's workers."""
     planned, request, named = plan.planned, plan.request, plan.inputs.named
-    has_found_documents = len(named) < len(plan.inputs)
+    has_found_documents = not set(named).issuperset(entry.path for entry in plan.inputs)
     return JobConfig(
         planned.job,
         planned.app,

@@ -127,3 +127,15 @@ def test_listing_shows_a_pdf_that_the_job_cannot_read(extract, read):
     with pytest.raises(UsageError, match=r"z\.pdf is .*--skip-unreadable"):
         run("index", "in", options={"extract": extract}, on="inline")
     assert read == []
+
+
+def test_wrong_resume_of_a_count_without_a_file_keeps_the_work(read):
+    write("in/z", b"caf\xe9")
+    with pytest.raises(EngineError, match="add --resume"):
+        count("in", on="inline")
+    with pytest.raises(RefusedError):
+        count("in", on="inline", resume=True, exclude="z")
+    read.clear()
+    for names in (["z"], ["z", "a.txt"]):  # the second time, nothing is kept
+        assert count("in", on="inline", resume=True, encoding="cp1252") == expected({"café": 1})
+        assert set(read) == set(names)

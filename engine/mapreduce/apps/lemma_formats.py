@@ -50,8 +50,8 @@ def parse_lemmas(text: str) -> Iterable[Row]:
             break
     if _has_families(sample):
         return _family_rows(lines)
-    rows = _line_rows(lines, separator := _separator_of(sample))
-    if is_named or separator in _ARROWS:
+    rows = _line_rows(lines, _separator_of(sample))
+    if is_named:
         return rows
     _check_columns(first := list(islice(rows, _CHECKED_ROWS)))
     return chain(first, rows)
@@ -181,6 +181,7 @@ def _check_columns(rows: list[Row]) -> None:
         raise ValueError(f"its first column seems to have the forms; {_NAME_THE_COLUMNS}")
     if len(set(map(len, rows))) == 1 and len(rows[0]) > 2:
         for number, column in enumerate(islice(zip(*rows, strict=True), 1, None), 2):
-            if 2 * len(set(column)) <= len(rows):
+            has_tags = all(map(str.isupper, column)) and not "".join(lemmas).isupper()
+            if has_tags or 2 * len(set(column)) <= len(rows):
                 problem = f"its column {number} seems to have tags or lemmas"
                 raise ValueError(f"{problem}; {_NAME_THE_COLUMNS}")

@@ -88,6 +88,7 @@ def word_group(pattern: re.Pattern[str]) -> int:
     serve that purpose, and the word is the whole match.
     """
     stack, count, repeated, in_branches = [_Bracket(0)], 0, set[int](), set[int]()
+    choices, has_variable_rest = set[int](), False
     for part, following in pairwise(["(?", *_parts(pattern.pattern), ")", ""]):
         if part in ("(", "(?P<"):
             stack.append(_Bracket(count := count + 1))
@@ -95,6 +96,9 @@ def word_group(pattern: re.Pattern[str]) -> int:
             stack.append(_Bracket(0))
         elif part == "|":
             stack[-1].has_branches = True
+            choices.add(stack[-1].number)
+        elif _is_set(part) or re.fullmatch(r"\.|\\[wWdDS]", part):
+            has_variable_rest |= not any(bracket.number for bracket in stack)
         elif part == ")" and len(stack) > 1:
             closed = stack.pop()
             stack[-1].groups += (inner := [closed.number] if closed.number else closed.groups)
@@ -110,10 +114,12 @@ def word_group(pattern: re.Pattern[str]) -> int:
         raise UsageError(
             f"{name} has {len(groups)} groups, but only one can be the word; {advice}."
         )
-    if groups[0] in in_branches and groups[0] not in pattern.groupindex.values():
+    is_choice = groups[0] in choices and has_variable_rest  # as in \w+\.(com|org)
+    if (is_choice or groups[0] in in_branches) and groups[0] not in pattern.groupindex.values():
+        group = "that may only enclose alternatives" if is_choice else "in only one alternative"
         raise UsageError(
-            f"{name} has a group in only one alternative; write it as (?:…) to count whole "
-            "matches, or as (?P<word>…) to count only its text."
+            f"{name} has a group {group}; write it as (?:…) to count whole matches, or as "
+            "(?P<word>…) to count only its text."
         )
     return groups[0]
 

@@ -154,8 +154,6 @@ class WorkFolder:
                     return path
         except FileNotFoundError:
             pass
-        if self._resume:
-            raise UsageError("--resume needs the --out FILE or the --html of the killed count.")
         return ""
 
     def _acquire(self) -> DirectoryLock:
@@ -247,8 +245,17 @@ class WorkFolder:
                 remove_tree(self.path)
 
     def _is_kept_after(self, error: BaseException) -> bool:
-        if isinstance(error, UnreadableFile | DamagedFile) and not self._remote:
-            return self._keep_after_refusal(error)
+        is_unreadable = isinstance(error, UnreadableFile | DamagedFile)
+        if is_unreadable and not self._remote and self._keep_after_refusal():
+            if RESUME_ADVICE not in getattr(error, "__notes__", ()):
+                error.add_note(RESUME_ADVICE)
+            return True
+        if (
+            self._result is None
+            and self._is_resumed
+            and isinstance(error, RefusedError | UsageError)
+        ):
+            return self._keep_after_refusal()  # a corrected command can still resume it
         if self._result is None or isinstance(error, KeyboardInterrupt | BrokenPipeError):
             return False
         if self._is_resumed and not isinstance(error, JobFailed):
@@ -257,7 +264,7 @@ class WorkFolder:
             return self._has_any(*_SUMMARIES)
         return any(os.path.exists(OutputDirectory(self._inside(job)).journal_path) for job in _JOBS)
 
-    def _keep_after_refusal(self, error: EngineError) -> bool:
+    def _keep_after_refusal(self) -> bool:
         """Keep the finished work, if there is any, of a count that has ended at an unreadable
         input. Return whether it is kept."""
         jobs = (OutputDirectory(self._inside(job)) for job in _JOBS)
@@ -269,8 +276,6 @@ class WorkFolder:
                 os.symlink(os.path.abspath(self.path), self._link_path())
         except OSError:
             return False
-        if RESUME_ADVICE not in getattr(error, "__notes__", ()):
-            error.add_note(RESUME_ADVICE)
         return True
 
     def keep_counts(self) -> None:

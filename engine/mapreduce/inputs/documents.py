@@ -174,10 +174,10 @@ class DocumentReader:
         if self._uses_returns(name := document.format, source):
             return ""
         if self.reading.encoding not in ("", "utf-8"):
-            from engine.mapreduce.inputs.decoding.text_encodings import is_all_utf8, overrides_utf8
+            from engine.mapreduce.inputs.decoding.text_encodings import is_utf8_text, overrides_utf8
 
             whole = self.reader(name).read_from(file, 0, entry.size)
-            return name if not overrides_utf8(self.reading.encoding) and is_all_utf8(whole) else ""
+            return name if not overrides_utf8(self.reading.encoding) and is_utf8_text(whole) else ""
         # A job that ends at an unreadable file anyway only needs a quick look.
         self.texts.check_start(document, source, START_BYTES if self._skips else START_BYTES // 16)
         return name
@@ -499,21 +499,21 @@ class DocumentReader:
         return Source(b"", text_encodings.transcode(found.source, encoding)), encoding
 
     def _is_utf8(self, found: OpenInput, open_again: Callable[[], OpenInput] | None) -> bool:
-        """Return whether a file is valid UTF-8. For an archive's member, only the first 64 MiB are
+        """Return whether a file is in UTF-8. For an archive's member, only the first 64 MiB are
         checked, because it cannot be opened a second time."""
-        from engine.mapreduce.inputs.decoding.text_encodings import is_all_utf8
+        from engine.mapreduce.inputs.decoding.text_encodings import is_utf8_text
 
         size = 1 << 20
         while True:
             data = found.source.fill(size)[:size]
             is_whole = len(data) < size
-            if not is_all_utf8([data], is_whole=is_whole):
+            if not is_utf8_text([data], is_whole=is_whole):
                 return False
             if is_whole or size >= RECORD_BYTES_MAX:
                 return True
             if open_again is not None:
                 files = self._unpacker().unpack(open_again())
-                return is_all_utf8(chain.from_iterable(again.source for again in files))
+                return is_utf8_text(chain.from_iterable(again.source for again in files))
             size *= 8
 
     # --- extraction ---

@@ -214,9 +214,8 @@ class _Finder:
             if not (known := inodes.get(key, 0)) & bit:
                 inodes[key] = known | bit
                 yield tuple.__new__(InputFile, (path, identity, "", False))  # twice as fast
-            elif path == absolute and path not in self._in_duplicates:
-                same = (one.path for one in self._inputs if one.identity[2] == inode)
-                raise _given_twice(path, next(same))
+            elif path == absolute and self._inputs.named.count(path) > 1:
+                raise _given_twice(path, path)
         if not is_empty or self._left_out != left_out:
             return
         if self._unfinished:
@@ -329,8 +328,9 @@ class _Finder:
         try:
             return _stat(path)
         except NotFoundError as error:
-            advice = f"{str(error).removesuffix('.')}; correct that, or add --skip-unreadable."
             reason = "a broken link" if os.path.islink(path) else "no access"
+            what = f"{path} is {reason}" if os.path.islink(path) else str(error).removesuffix(".")
+            advice = f"{what}; correct that, or add --skip-unreadable."
             self._skip(path, NotFoundError(advice), reason)
             return None
 
@@ -338,7 +338,7 @@ class _Finder:
         if not S_ISREG(mode):
             text = (
                 f"{path}: not a regular file, so it cannot be read again after a crash; "
-                "write its data to a file first, or pipe it to the INPUT -."
+                "write its data to a file first, pipe it to the INPUT -, or add --skip-unreadable."
             )
             self._skip(path, UsageError(text), "not a regular file")
         elif not os.access(path, os.R_OK):

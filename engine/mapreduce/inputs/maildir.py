@@ -22,8 +22,13 @@ _begins_with_header = re.compile(rb"(From .*\n)?([!-9;-~]++:|\r?\n)").match
 
 
 def is_maildir(folder: str) -> bool:
-    """Return whether a local folder is a Maildir."""
-    return all(os.path.isdir(os.path.join(folder, name)) for name in MAILDIR_FOLDERS)
+    """Return whether a local folder is a Maildir: it has the three subfolders, and these hold
+    messages or nothing."""
+    if not all(os.path.isdir(os.path.join(folder, name)) for name in MAILDIR_FOLDERS):
+        return False
+    tops = (next(os.walk(os.path.join(folder, name)), ("", [], [])) for name in MESSAGE_FOLDERS)
+    names = [name for _, folders, files in tops for name in folders + files if not is_hidden(name)]
+    return not names or any(_has_name_of_message(one) or _has_unique_name(one) for one in names)
 
 
 def split_maildir(folder: str, names: list[str]) -> tuple[list[str], list[str]]:

@@ -102,7 +102,12 @@ def test_similar_syntax_of_python_is_accepted(pattern):
 
 
 @pytest.mark.parametrize(
-    ("pattern", "advice"), [("cat|dog(s|gy)", "only one alternative"), ("(a)+(b)", "2 groups")]
+    ("pattern", "advice"),
+    [
+        ("cat|dog(s|gy)", "only one alternative"),
+        ("(a)+(b)", "2 groups"),
+        (r"\w+\.(com|org)", "only enclose alternatives"),
+    ],
 )
 def test_pattern_whose_word_is_unclear_is_refused(pattern, advice):
     with pytest.raises(UsageError, match=advice):

@@ -180,7 +180,6 @@ def test_existing_file_is_replaced_only_by_force(count, texts):
         (2, "--spreadsheet writes CSV", "texts --out f.tsv --spreadsheet"),
         (2, "both name f.csv", "texts --out f.csv --html f.csv"),
         (2, "leave out --by", "texts --against texts --by document"),
-        (2, "--resume needs", "texts --resume"),
         (2, "not a whole number above 0", "texts --top 0"),
         (3, "absent", "texts --against absent --out f.csv"),
         (1, "No words were found in texts", "texts --word-pattern zzz --out f.csv"),

@@ -6,11 +6,13 @@ import io
 import json
 import random
 import re
+import subprocess
 from collections import Counter
 from itertools import pairwise
 
 import pytest
 from mapreduce.corpora import write
+from support import engine_command
 
 from engine.errors import UsageError
 from engine.mapreduce import Job, count, run
@@ -95,6 +97,8 @@ def test_file_is_one_document_in_ranges_on_several_workers():
             "ERROR b",
         ),
         ("a.json", '{"key": "\\u001b[31mred\\u001b[0m"}', "red"),
+        ("a.log", 'Started\n{"key": "one\\ntwo"}\n{"key": "x"}\n', "Started one two x"),
+        ("a.py", 'ROW = (\n{"key": value}\n)\n\n', "ROW key value"),
         ("a.js", "var key = 1", "var key 1"),
         ("a.css", "p { color: red }", "p color red"),
         ("a.txt", '["Well," he said.]\n{a poem}\n', "Well he said a poem"),
@@ -146,3 +150,18 @@ def test_damaged_json_is_refused_or_named_as_partly_read(capsys):
         count("a.jsonl")
     assert count("a.jsonl", skip_unreadable=True) == words("one two three")
     assert "read only a part of 1 document" in capsys.readouterr().err
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("text", "word"),
+    [
+        ("id,year\n1,1914\n2,1918\n", "1914"),
+        ("Well, then\nof 1,914\n", "1,914"),
+        ("1,914\n1,918\n", "1,914"),
+    ],
+)
+def test_standard_input_is_csv_if_it_has_a_header_and_regular_rows(text, word):
+    command = engine_command("count", "-", "--json")
+    printed = subprocess.run(command, input=text.encode(), capture_output=True, check=True).stdout
+    assert word in {row["word"] for row in json.loads(printed)["top"]}

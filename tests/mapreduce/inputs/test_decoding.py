@@ -100,13 +100,17 @@ def test_plain_text_is_read_in_place(tmp_path: Path, data: bytes) -> None:
 
 
 def test_text_with_separating_nul_bytes_is_not_utf_16(tmp_path: Path) -> None:
-    for data in (b"abc\0def\0ghi\0", b"one\0two three\0", b"text\n" + bytes(100)):
+    log = b"ok\n\0\1" + b"a line of a log\n" * 20
+    for data in (b"abc\0def\0ghi\0", b"one\0two three\0", b"text\n" + bytes(100), log):
         assert content(save(tmp_path, data), Lines()) == data
 
 
 @pytest.mark.parametrize(
     "text",
     [
+        "हमारा दोस्त पढ़ता है\n",
+        "and so on…",
+        "don’t " + "go " * 30,
         "да,нет",
         "три раза",
         "Привет, мир\nопять\n",
@@ -147,7 +151,7 @@ def test_8_bit_encoding_leaves_utf_8_as_it_is(tmp_path: Path) -> None:
     text = "Zoë’s café\n"
     for data in (text.encode("cp1252"), text.encode(), gzip.compress(text.encode("cp1252"))):
         assert content(save(tmp_path, data), Lines(), "cp1252") == text.encode()
-    late = text.encode() * 100_000 + b"caf\xe9\n"
+    late = text.encode() + b"plain words\n" * 200_000 + b"caf\xe9\n"
     assert content(save(tmp_path, late), Lines(), "cp1252") == late.decode("cp1252").encode()
     assert content(save(tmp_path, late[:-5]), Lines(), "cp1252") == late[:-5]
 

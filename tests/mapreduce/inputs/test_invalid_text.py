@@ -151,3 +151,23 @@ def test_named_binary_file_is_read_unless_it_is_a_picture():
 def test_log_with_a_few_control_characters_is_text():
     write("in/a.log", b"word\0\0\x07\x08\n" + b"word\n" * 99)
     assert count("in") == {"word": 100}
+
+
+@pytest.mark.parametrize("name", ["small.txt", "large.txt", "a.gz"])
+def test_utf_8_with_a_stray_byte_is_not_decoded_as_the_named_encoding(name):
+    data = (
+        "café ".encode() * 8 + (FILLER if name == "large.txt" else b"") + b"\xa9 " + "café".encode()
+    )
+    write(name, gzip.compress(data) if name == "a.gz" else data)
+    with pytest.raises(UsageError, match=r"is not UTF-8 .*--replace-invalid"):
+        count(name, encoding="cp1252")
+    assert count(name, encoding="cp1252", replace_invalid=True)["café"] == 9
+
+
+def test_document_in_utf_8_with_a_stray_byte_is_not_decoded_as_it_declares():
+    write(
+        "a.xml",
+        b'<?xml version="1.0" encoding="iso-8859-1"?><a>%b\xa9</a>' % ("café ".encode() * 8),
+    )
+    with pytest.raises(UsageError, match="the text before it is, so replace stray bytes"):
+        count("a.xml")

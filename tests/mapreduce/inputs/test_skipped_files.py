@@ -16,6 +16,7 @@ from mapreduce.input_jobs import leave_killed_job
 
 from engine.errors import NotFoundError, UsageError
 from engine.mapreduce import client, run
+from engine.mapreduce.inputs.listing import find_inputs
 from engine.mapreduce.inputs.maildir import is_message
 
 forms = pytest.mark.parametrize("form", ["in", "in/*", "in/**/*", "tar", "zip"])
@@ -226,3 +227,16 @@ def test_pattern_does_not_follow_a_cycle_of_links():
     for name in ("a/x", "a/y", "b/x", "b/y"):
         os.symlink("..", f"in/{name}")
     assert count("in/**/*.txt") == ({"one": 2}, {})
+
+
+def test_folder_that_only_has_the_subfolders_of_a_maildir_is_read_whole():
+    for name in ("cur/a.txt", "new/b.txt", "tmp/c.txt", "README"):
+        Path("in", name).parent.mkdir(parents=True, exist_ok=True)
+        Path("in", name).write_text("word")
+    assert len(find_inputs(["in"])) == 4
+
+
+def test_file_and_its_link_are_read_once_if_both_are_named():
+    Path("a").write_text("word")
+    Path("b").symlink_to("a")
+    assert len(find_inputs(["a", "b"])) == 1

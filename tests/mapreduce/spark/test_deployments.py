@@ -393,7 +393,8 @@ def compare_documents(address):
         "a.md": "[a](b)",
     }
     write(one_of_each() | others)
-    request = Request("wordcount", ("in",), "local", reducers=2, options=(("extract", "yes"),))
+    options = (("extract", "yes"), ("input-skip-unreadable", "yes"))
+    request = Request("wordcount", ("in",), "local", reducers=2, options=options)
     here = client.run(request._replace(workers=2))
     there = client.run(request._replace(out="spark", on=address))
     assert files_of("spark") == files_of("local")
@@ -545,8 +546,7 @@ class TestConnect:
             s3.put_object(Bucket=bucket, Key=f"{folder}/.job/1f/archive", Body=b"a")
         words = ("wordcount", f"s3://{bucket}", "--out", f"s3://{bucket}/out", "--resume")
         ran = InProcess(capsys, "mr", "run")(*words, "--on", cluster.connect)
-        assert (ran.code, ran.err.count("was left out")) == (0, 1), ran.err
-        assert "killed was left out" in ran.err
+        assert (ran.code, ran.err) == (0, "")
 
     def test_resume_repeats_no_finished_step(self, cluster, s3, bucket, capsys):
         inputs = [f"s3://{bucket}/{name}.csv" for name in ("orders", "cities")]

@@ -163,7 +163,6 @@ def corpus(project):
     Path("corpus/large.gz").write_bytes(gzip.compress(text, 1))
     Path("corpus/other.zst").write_bytes(zstd.compress(text[:9000]))
     Path("corpus/wide.gz").write_bytes(gzip.compress("Grüße aus Köln\n".encode("utf-16")))
-    Path("corpus/latin.txt").write_bytes("Grüße\n".encode("latin-1"))
     with tarfile.open("books.tar", "w") as archive:
         archive.add("few")
         archive.add("corpus/large.gz", "few/large.gz")
@@ -173,11 +172,12 @@ def corpus(project):
 
 
 def test_word_count_runs_its_kernel_and_decodes_on_executors(cluster, corpus):
-    summary = compare(cluster, "wordcount", corpus)
+    Path("corpus/latin.txt").write_bytes("Grüße\n".encode("latin-1"))
+    summary = compare(cluster, "wordcount", corpus, options=(("input-replace-invalid", "yes"),))
     assert "Grüße 1\n".encode() in b"".join(files_of("spark").values())
     assert summary.notes["native"]
     assert summary.notes["splits"] < 520
-    assert "latin.txt: 2 bytes are not UTF-8" in summary.warnings[0]
+    assert "latin.txt (read as U+FFFD)" in summary.warnings[0]
 
 
 @pytest.mark.parametrize(
@@ -223,7 +223,7 @@ def test_options_of_text_jobs_apply_to_a_field(cluster, corpus, app):
     options = {"field": "text"} | ({"pattern": "^aa"} if app == "grep" else options)
     summary = compare(cluster, app, "rows.jsonl.gz", "rows.jsonl", options=tuple(options.items()))
     assert summary.distinct
-    assert "first at line 1 of" in summary.warnings[0]
+    assert summary.counters["records without the field"] == 1
 
 
 def test_python_job_reads_one_compressed_file_in_several_tasks(cluster, project):

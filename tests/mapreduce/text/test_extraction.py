@@ -310,11 +310,11 @@ def test_each_kind_is_recognized_in_any_form(form, monkeypatch):
 
 def test_other_files_beside_pages_add_no_words():
     plain = {"notes.txt": "a <b> c", "named.pdf": "only text", "named.xml": "no markup"}
-    others = {"a.png": PNG, "a.css": "p {}", "logo": '<?xml version="1.0"?><svg xmlns="s"/>'}
+    others = {"a.png": PNG, "a.svg": "<svg/>", "logo": '<?xml version="1.0"?><svg xmlns="s"/>'}
     summary, texts = extract(plain | others | {"wide.txt": "wide".encode("utf-16-le")})
     assert texts == plain | {"wide.txt": "wide"}
     assert counts_of(summary) == {"text read": 4, "binary skipped": 1, "web asset skipped": 2}
-    assert "left out 3 documents without text" in summary.warnings[0]
+    assert summary.warnings == ()
 
 
 def test_text_in_an_unsupported_format_is_not_taken_for_an_image():

@@ -159,6 +159,8 @@ def test_lemma_of_two_words_is_one_word_of_an_ngram():
     [
         ("goes\tgo\nwent\tgo\n", {}, "first column seems to have the forms"),
         ("form\tlemma\nwent\tVERB\tgo\n", {}, "3 columns, but the header has 2"),
+        ("goes -> go\nwent -> go\n", {}, "first column seems to have the forms"),
+        ("ran\trun\tVBD\nmice\tmouse\tNNS\n", {}, "column 3 seems to have tags"),
         ("1\twent\tgo\n2\thome\thome\n", {}, "numbers instead of lemmas"),
         ("go\twent\t12\nbe\tis\t345\n", {}, "a column of numbers"),
         ("went VERB go\nran VERB run\n", {}, "column 2 seems to have tags"),
@@ -177,7 +179,7 @@ def test_lemma_of_two_words_is_one_word_of_an_ngram():
         (TABBED * 100_000, {"memory": 32 << 20}, "add --memory"),
         (TABBED, {"stem": "english"}, "exclude each other"),
     ],
-    ids=range(19),
+    ids=range(21),
 )
 def test_unusable_list_is_refused(content, options, words, monkeypatch):
     monkeypatch.setattr(lemmas, "BYTES_MAX", options.pop("limit", lemmas.BYTES_MAX))

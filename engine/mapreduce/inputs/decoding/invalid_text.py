@@ -11,6 +11,7 @@ _ISO_2022 = rb"\x1b\$(?:[@AB][!-~]|[()][A-H])"
 """Matches an escape sequence with which ISO-2022 begins Japanese, Korean or Chinese. Such a text is
 valid UTF-8 too."""
 _SHOWN_BYTES = 20
+_PROOF_BYTES = 16
 
 
 def first_invalid(text: bytes, *, is_whole: bool = True) -> int:
@@ -30,22 +31,33 @@ def first_invalid(text: bytes, *, is_whole: bool = True) -> int:
     return found.start() if (found := re.search(_ISO_2022, text)) else -1
 
 
+def beyond_ascii(text: bytes) -> bytes:
+    """Return the bytes of a text that are not ASCII."""
+    return b"" if text.isascii() else text.translate(None, bytes(range(128)))
+
+
+def proves_utf8(start: bytes) -> bool:
+    """Return whether the valid `start` of a text shows that it is in UTF-8, so that a later invalid
+    byte is a stray one. Other encodings do not begin with so many valid sequences by chance."""
+    return len(beyond_ascii(start)) >= _PROOF_BYTES
+
+
 def invalid_text(path: str, place: str, encoding: str, text: bytes, at: int) -> UnreadableFile:
     """Return the error for the invalid byte `text[at]`, which is at `place` of a document. The text
     was converted to UTF-8 from `encoding`."""
     name, example = encoding.upper(), "cp1252"
     if text[at] == ESCAPE:
         example = "iso-2022-kr" if text.startswith(b"\x1b$)C", at) else "iso-2022-jp"
-    advice = f"name its encoding, as in --encoding {example}"
-    if is_binary(text):
-        advice = "it is a binary file, so leave it out"
-    elif is_store_url(path):
-        advice = 'read the values as bytes with records = "pairs"'
+    replace, leave_out = "replace stray bytes with --replace-invalid", "leave it out with --exclude"
+    advice = f"name its encoding, as in --encoding {example}, {replace}, or {leave_out}"
+    if is_store_url(path):
+        advice = f'read the values as bytes with records = "pairs", or {replace}'
+    elif is_binary(text):
+        advice = f"it is a binary file, so {leave_out}"
     elif encoding != "utf-8":
-        advice = "check --encoding"
+        advice = f"check --encoding, or {replace}"
+    elif text[at] != ESCAPE and proves_utf8(text[:at]):
+        advice = f"the text before it is, so {replace}"
     near = text[max(0, at - _SHOWN_BYTES) : at + _SHOWN_BYTES].decode("utf-8", "replace").strip()
-    message = (
-        f"{path}: {place} is not {name} (near {near!r}); {advice}, "
-        "or replace stray bytes with --replace-invalid."
-    )
+    message = f"{path}: {place} is not {name} (near {near!r}); {advice}."
     return UnreadableFile(message, f"not {name}", name=path)

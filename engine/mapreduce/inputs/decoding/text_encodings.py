@@ -10,11 +10,11 @@ import re
 from collections.abc import Iterable, Iterator
 
 from engine.errors import UsageError
-from engine.mapreduce.inputs.decoding.invalid_text import first_invalid
+from engine.mapreduce.inputs.decoding.invalid_text import beyond_ascii, first_invalid, proves_utf8
 from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.file_types import UnreadableFile
 from engine.mapreduce.inputs.input_files import HEAD_BYTES
-from engine.text_decoding import is_text, unicode_encoding
+from engine.text_decoding import WIDE_MARKS, is_text, unicode_encoding
 
 _UNDECODABLE = "engine.undecodable"
 _UTF16_LINE_END = b"\r\0\n\0"
@@ -42,26 +42,30 @@ def detect_encoding(head: bytes, option: str) -> str:
     """Return the encoding of a text that begins with `head`. `option` is the value of `--encoding`,
     or "".
 
-    The result is "" if the beginning does not decide. The caller must then use UTF-8 if the whole
-    text is valid UTF-8, and `option` if it is not.
+    The result is "" if the beginning does not decide. The caller must then use UTF-8 if
+    `is_utf8_text` says so, and otherwise `option`.
     """
+    if option == "utf-8" and not head.startswith(WIDE_MARKS):
+        return option
     if (found := unicode_encoding(head)) != "utf-8" or head.startswith(codecs.BOM_UTF8):
         return found
     if option in ("utf-16", "utf-32"):  # Python's decoders of these names need a byte-order mark
         return f"{option}-le"
-    if option in ("", "utf-8") or overrides_utf8(option):
+    if not option or overrides_utf8(option):
         return option or found
     return ""
 
 
-def is_all_utf8(pieces: Iterable[bytes], *, is_whole: bool = True) -> bool:
-    """Return whether the text in `pieces` is UTF-8, and not ISO-2022. Reading stops at the first
-    error. Unless `is_whole` is set, the text may end in the middle of a character."""
-    last = b""
+def is_utf8_text(pieces: Iterable[bytes], *, is_whole: bool = True) -> bool:
+    """Return whether the text in `pieces` is in UTF-8: it is valid and not ISO-2022, or its first
+    invalid byte is a stray one (see `proves_utf8`). Reading stops as soon as that is clear. Unless
+    `is_whole` is set, the text may end in the middle of a character."""
+    last = seen = b""
     for piece in pieces:
-        text = last + piece
-        if first_invalid(text, is_whole=False) >= 0:
-            return False
+        at = first_invalid(text := last + piece, is_whole=False)
+        seen += beyond_ascii(text[len(last) : at if at >= 0 else None])
+        if proves_utf8(seen) or at >= 0:
+            return proves_utf8(seen)
         last = text[-8:].lstrip(bytes(range(0x80, 0xC0)))  # from the start of a character
     return not is_whole or first_invalid(last) < 0
 

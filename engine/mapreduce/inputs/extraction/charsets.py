@@ -6,7 +6,7 @@ import codecs
 import re
 from functools import lru_cache
 
-from engine.mapreduce.inputs.decoding.text_encodings import is_all_utf8
+from engine.mapreduce.inputs.decoding.invalid_text import first_invalid, proves_utf8
 from engine.text_decoding import unicode_encoding
 
 WELL_FORMED = "well-formed"
@@ -36,9 +36,10 @@ def encoding_of(data: bytes, option: str, label: str = "", *, is_whole: bool = T
         declared = _declared(data, option, label) if may_shift or not is_whole else ""
         applies = declared.startswith(_SEVEN_BITS) or (declared and not is_whole)
         return declared if applies else WELL_FORMED
-    if is_all_utf8([data], is_whole=is_whole):
+    if (at := first_invalid(data, is_whole=is_whole)) < 0:
         return WELL_FORMED
-    return "utf-8" if data.startswith(codecs.BOM_UTF8) else _declared(data, option, label)
+    is_utf8 = data.startswith(codecs.BOM_UTF8) or proves_utf8(data[:at])
+    return "utf-8" if is_utf8 else _declared(data, option, label)
 
 
 def _declared(data: bytes, option: str, label: str) -> str:

@@ -8,7 +8,7 @@ from functools import cache
 
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.document_counts import BINARY_FILE
-from engine.mapreduce.inputs.input_files import HEAD_BYTES, InputFile, is_url
+from engine.mapreduce.inputs.input_files import HEAD_BYTES, STDIN, InputFile, is_url
 from engine.mapreduce.inputs.records.record_formats import (
     CSV_TEXT,
     JSON_TEXT,
@@ -301,6 +301,14 @@ def data_kind(name: str, head: bytes) -> str:
     is_json = suffix in (".json", ".jsonl", ".ndjson")
     if is_json or (head[:1] in b"{[\xef \t\r\n" and re.match(_JSON, head[:HEAD_BYTES])):
         return JSON_TEXT
+    start = head[:HEAD_BYTES]
+    if b"{" in start and 2 * start.count(b'\n{"') > start.count(b"\n"):
+        return JSON_TEXT  # a log of JSON lines below a banner
+    if name == STDIN:  # it has no suffix that could tell
+        from engine.mapreduce.inputs.records.csv_detection import is_regular_table
+
+        if is_regular_table(start.decode("utf-8-sig", "replace").rpartition("\n")[0]):
+            return CSV_TEXT
     return ""
 
 
