@@ -292,7 +292,7 @@ def _identify(data: bytes) -> tuple[str, str] | None:
         if data.startswith(prefixes):
             return what, advice
     for prefixes, what, advice in UNSUPPORTED_IF_BINARY:
-        if data.startswith(prefixes) and is_binary(data):
+        if data.startswith(prefixes) and 0 in data[:HEAD_BYTES] and _has_controls(data):
             return what, advice
     if data.startswith(b"\xff\xff\xff\xff") and data[6:12] == b"\0\0\x10\0\0\0":
         return "an Arrow stream", TO_PARQUET.format("pyarrow.ipc.open_stream")

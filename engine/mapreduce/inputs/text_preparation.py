@@ -4,7 +4,6 @@ bytes, and removes the syntax and the colour codes that are no words."""
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from functools import cached_property
 
 from engine.kernels.lines import is_utf8
@@ -88,8 +87,11 @@ class TextPreparation:
 
     def check_start(self, document: Document, source: Source, size: int) -> None:
         """Refuse a document if its first `size` bytes are unreadable, before any of it is used."""
-        with suppress(UnreadableFile, DamagedFile, DamagedInput):  # it is raised again later
+        try:
             source.fill(size + 1)
+        except UnreadableFile, DamagedFile, DamagedInput:  # it is raised again after the good bytes
+            if first_invalid(source.peek(source.available()), is_whole=False) >= 0:
+                raise  # the damage, and not the encoding, is the cause
         start = source.peek(min(size, source.available()))
         if not self._replaces:
             self.check(document, start, is_whole=len(start) < size and bool(source.whole()))

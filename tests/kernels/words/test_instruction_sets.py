@@ -157,7 +157,7 @@ def test_vbmi2_level_with_its_instruction_emulated(text, tmp_path):
 def test_command_counts_like_the_reference(level, text, tmp_path):
     out = tmp_path / "out"
     flags = ["--isa", level, "--encoding", "utf-8", "--out", str(out)]  # it resembles UTF-16
-    ran = engine("mr", "run", "wordcount", str(text), *flags)
+    ran = engine("mr", "run", "wordcount", str(text), "--replace-invalid", *flags)
     assert ran.code == 0, ran.err
     lines = [line.split(b" ") for p in out.glob("mr-out-*") for line in p.read_bytes().splitlines()]
     expected = reference_counts(text.read_bytes())

@@ -336,6 +336,7 @@ def test_fast_path_equals_the_python_executor(pattern, field, monkeypatch):
     for number, data in enumerate(texts):
         write(f"in/{number}/same.txt", compress(data, "gz") if number % 4 == 3 else data)
     options = ({"pattern": pattern} if pattern else {}) | ({"field": "text"} if field else {})
+    options["input-replace-invalid"] = "yes"
     job = request("grep" if pattern else "index", "fast", **options)._replace(skip_bad=1)
     make, made = text_executors.make_text_executor, []
     monkeypatch.setattr(

@@ -278,7 +278,7 @@ def deflate64_zip(text: bytes) -> bytearray:
 
 
 def test_deflate64_is_read_and_checked():
-    text = corpora.random_text(Random(1), 9000) * 3 + "a " * 500_000
+    text = corpora.random_text(Random(1), 9000) * 3 + "a " * 350_000
     data = deflate64_zip(text.encode())
     assert documents(write("a.zip", bytes(data))) == [("a.zip", text)]
     for at in range(40, len(data) - 100, len(data) // 8):

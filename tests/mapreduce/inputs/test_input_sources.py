@@ -80,8 +80,8 @@ def test_standard_input_is_decoded_like_a_file(pipe):
     pipe(gzip.compress("x;y\r\n1;é\r\n".encode("utf-16")))
     assert records("-", records="csv") == [{"x": "1", "y": "é"}]
     pipe(b"caf\xe9\n")
-    (warning,) = run(request("a.txt", "-")).warnings
-    assert warning.startswith("<stdin>: 1 byte is not UTF-8")
+    (warning,) = run(request("a.txt", "-", **{"input-replace-invalid": "yes"})).warnings
+    assert warning.startswith("replaced invalid bytes in 1 document: <stdin>")
     assert collected() == [("a.txt", "a.txt"), ("<stdin>", "caf\ufffd")]
     assert not Path("out/.job").exists()
     pipe(b"")

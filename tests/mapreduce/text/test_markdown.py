@@ -162,8 +162,8 @@ def test_long_block_is_cut_too(start, line):
 
 
 def test_all_sections_have_one_encoding():
-    data = ("Ã©\n\n" * 100_000 + "é").encode("cp1252")
-    assert set(in_sections(data, 1 << 18, "cp1252")[0].decode().split()) == {"Ã©", "é"}
+    data = ("Ã©\n\n" + "plain\n\n" * 100_000 + "é").encode("cp1252")
+    assert set(in_sections(data, 1 << 18, "cp1252")[0].decode().split()) == {"Ã©", "plain", "é"}
 
 
 @pytest.mark.parametrize("data", [b"a " * 1000, b"a\n" * 1000, b"<!--\n\n" + b"a\n\n" * 1000])

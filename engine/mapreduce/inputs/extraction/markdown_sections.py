@@ -16,9 +16,13 @@ from typing import IO, Any
 import msgpack  # type: ignore[import-untyped]
 
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
-from engine.mapreduce.inputs.decoding.text_encodings import transcode, without_wide_encoding
+from engine.mapreduce.inputs.decoding.text_encodings import (
+    is_utf8_text,
+    overrides_utf8,
+    transcode,
+    without_wide_encoding,
+)
 from engine.mapreduce.inputs.disk_reserve import DiskReserve
-from engine.mapreduce.inputs.extraction import charsets
 from engine.mapreduce.inputs.extraction.kinds import KINDS, MARKDOWN, Refusal
 from engine.record import Record
 
@@ -52,7 +56,7 @@ def section_texts(
     with TemporaryFile(dir=scratch) as copy, TemporaryFile(dir=scratch) as spool:
         reserve = DiskReserve(scratch or gettempdir(), path, "--scratch")
         source = without_wide_encoding(source)
-        if option:
+        if option and not option.startswith(("utf-16", "utf-32")):
             source = _decoded(source, option, copy, reserve)
         labels = _Labels()
         for request, section, text in _sections(source, size, extract):
@@ -70,15 +74,17 @@ def section_texts(
 
 
 def _decoded(source: Source, option: str, copy: IO[bytes], reserve: DiskReserve) -> Source:
-    """Convert a document from the encoding `option`, unless all of it is UTF-8."""
-    is_utf8 = True
-    while piece := _lines(source, PIECE_BYTES):
-        is_utf8 = is_utf8 and charsets.encoding_of(piece, option, "utf-8") != option
+    """Convert a document from the encoding `option`, unless it is in UTF-8."""
+
+    def pieces() -> Iterator[bytes]:
+        copy.seek(0)
+        return iter(lambda: copy.read(PIECE_BYTES), b"")
+
+    for piece in source:
         copy.write(piece)
         reserve.check(copy.tell())
-    copy.seek(0)
-    pieces = iter(lambda: copy.read(PIECE_BYTES), b"")
-    return Source(b"", pieces if is_utf8 else transcode(pieces, option))
+    is_utf8 = not overrides_utf8(option) and is_utf8_text(pieces())
+    return Source(b"", pieces() if is_utf8 else transcode(pieces(), option))
 
 
 def _sections(
