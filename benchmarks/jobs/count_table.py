@@ -106,7 +106,7 @@ class CountTable(Corpora):
     def check_stems(self, path: Path) -> str:
         stem, expected = import_module("Stemmer").Stemmer("english").stemWord, Counter[str]()
         for word, count in totals_in(self.expected).items():
-            expected[stem(word)] += count
+            expected[stem(word.lower())] += count
         return "equal" if totals_in(path) == expected else "the stems differ"
 
     def check_totals(self, totals: dict[str, int]) -> str:

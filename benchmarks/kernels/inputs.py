@@ -14,7 +14,15 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Any
 
-from engine.kernels import fields, html_tags, lines, parquet_pages, small_files, tar_headers
+from engine.kernels import (
+    data_text,
+    fields,
+    html_tags,
+    lines,
+    parquet_pages,
+    small_files,
+    tar_headers,
+)
 from engine.kernels.bzip2_bits import find_magic
 from engine.kernels.wikitext import strip_markup
 from kernels.common import (
@@ -59,6 +67,8 @@ def csv_data() -> bytes:
 @workload("fields.json_field", 15, fields.json_field, json_data, ("text",), b"\n")
 @workload("fields.json_lines", 15, fields.json_lines, json_data, False, True)
 @workload("fields.csv_field", 25, fields.csv_field, csv_data, 1, 3, b",", b"\n", b"text")
+@workload("data_text.json_strings", 15, data_text.json_strings, json_data)
+@workload("data_text.csv_cells", 25, data_text.csv_cells, csv_data, ord(","), True)
 @workload("fields.csv_rows", 5, fields.csv_rows, csv_data, ("id", "text", "price"), b",")
 def parse(times: int, function: Callable[..., Any], data: Run, *arguments: Any) -> Run:
     return repeat(times, function, data(), *arguments)

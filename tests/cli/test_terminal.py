@@ -95,7 +95,7 @@ def test_names_of_files_and_members_are_escaped() -> None:
         member, data = tarfile.TarInfo(f"{HOSTILE}\udcff.txt"), b"one malformed \xff byte\n"
         member.size = len(data)
         archive.addfile(member, io.BytesIO(data))
-    shown = on_terminal("count", f"{HOSTILE}.tar")
+    shown = on_terminal("count", f"{HOSTILE}.tar", "--replace-invalid")
     assert f"{ESCAPED}.tar/{ESCAPED}" in shown
 
 
