@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -141,10 +142,12 @@ def make_slow_put(store: Cluster, key: bytes) -> None:
         client.info()  # connects
         before = store.statuses()[leader].last
         with store.stopped(*store.pids().keys() - {leader}):
+            sent_at = time.monotonic()
             done = pool.submit(client.put, key, b"a secret")
-            eventually(lambda: any(one.last > before for one in get_statuses(own).values()))
+            eventually(lambda: any(one.durable > before for one in get_statuses(own).values()))
+            # The log names the longest wait, so this one must outlast that for the leader's disk.
             with suppress(TimeoutError):
-                done.result(0.4)
+                done.result(time.monotonic() - sent_at + 0.4)
         done.result()
 
 

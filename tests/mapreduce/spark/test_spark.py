@@ -161,7 +161,7 @@ def corpus(project):
     for number in range(520):
         Path(f"corpus/small/{number}.txt").write_text(f"small {words[number % 300]}\n")
     Path("corpus/large.gz").write_bytes(gzip.compress(text, 1))
-    Path("corpus/other.zst").write_bytes(zstd.compress(text[:9000]))
+    Path("corpus/other.zst").write_bytes(zstd.compress(text[: text.index(b"\n", 9000)]))
     Path("corpus/wide.gz").write_bytes(gzip.compress("Grüße aus Köln\n".encode("utf-16")))
     with tarfile.open("books.tar", "w") as archive:
         archive.add("few")
