@@ -147,6 +147,24 @@ def test_text_does_not_depend_on_the_cuts(seed):
 
 
 @pytest.mark.parametrize(
+    "data",
+    [
+        b"a\n\n<div>b\n\n<table>\nc",
+        b"<table>\na\n\n<tr>\nb",
+        b"<table>\n<td>a</td>\n\n```\nb\nc\nd\ne\nf",
+        b"<div>\n<pre>\n</div>\n\n<li>a\n<b>\nb",
+        b"<tr>\n<pre>\n\n    a\n- b\nc",
+    ],
+)
+def test_paragraphs_of_broken_html_do_not_depend_on_the_cuts(data):
+    from engine.mapreduce.inputs.extraction.markdown import markdown_text
+
+    whole = sorted(paragraphs(markdown_text(data, "")))
+    for size in range(1, len(data)):
+        assert sorted(paragraphs(in_sections(data, size)[0])) == whole
+
+
+@pytest.mark.parametrize(
     ("start", "line"),
     [
         ("", "- a\n"),

@@ -27,6 +27,7 @@ _without_words = re.compile(
 )
 """Matches the rendered HTML that is removed because it adds no real words: footnote numbers, and
 links whose text is an address."""
+_table_tag = re.compile(rb"(?i)(?=<t(?:able|[rd])[\s>])")
 _hiding_name = re.compile(rb"(?i)<(?:%b)" % HIDING_TAGS)
 _hiding_tag = re.compile(rb"(?is)<(?:!--.*?(?:-->|\Z)|(/?)(%b)(?:\s[^<>]*+)?(?<!/)>)" % HIDING_TAGS)
 
@@ -62,6 +63,9 @@ def rendered(source: bytes, labels: Iterable[str]) -> tuple[bytes, bool]:
     # all labels get empty addresses first. The last definition ends a footnote before it.
     stubs = "".join(f"[{label}]: {GAP}\n\n" for label in (*labels, *link_labels(source), GAP))
     page = _without_words.sub(b"", PARSER.html(stubs + source.decode()).encode())
+    if _table_tag.search(source):
+        # The HTML parser moves stray text out of a table. This keeps it apart from other text.
+        page = _table_tag.sub(b"<div></div>", page)
     opened: dict[bytes, list[re.Match[bytes]]] = {}
     for tag in _hiding_tag.finditer(page) if _hiding_name.search(source) else ():
         name = (tag[2] or b"").lower()

@@ -29,7 +29,7 @@ goes into the innermost open element, even into a table, and the cell needs an o
 _last_paragraph = re.compile(rb"(?s).*\n\n(?=[\w#\x80-\xff])").match
 _starts_block = re.compile(rb"(?<=\n\n)[^\s)\]}]|(?<=\n)(?:%b)" % BLOCK_START).match
 _starts_html_block = re.compile(rb"(?i)<(?:tr|td|p|div|li|table|h\d)[\s>]").match
-_starts_row = re.compile(rb"(?i)<t[rd][\s>]").match
+_pre_tags = re.compile(rb"(?i)<(/?)pre[\s>]").findall
 _opens_code = re.compile(rb"(?i)```|~~~|<(?:!--|pre|script|style)").search
 _fence = re.compile(rb"`++|~++")
 _footnote = re.compile(rb'<div class="footnote-definition" id="([^"]*+)">')
@@ -81,8 +81,10 @@ def _reply(
     has_html = not is_last and (opened or b"<" in plain)
     if (left_open := _open_elements(page) if has_html else "") is None:
         return b""
-    if _starts_row(source, cut.at) and not cut.closing and "<table" not in left_open:
-        return b""  # outside a table, a row does not end the text before it
+    if has_html and ("<pre" in left_open or _pre_tags(page)[-1:] == [b""]):
+        return b""  # an unclosed <pre> changes the line ends of all that follows
+    if cut.closing and "<table" in left_open:
+        return b""  # the parser may move the first part of the code out of the table
     footnotes = (f"^{html.unescape(label.decode())}" for label in _footnote.findall(page))
     defined = [*markdown.link_labels(plain), *footnotes]
     rest = (cut.opening + source[cut.at :]).decode()
