@@ -158,7 +158,7 @@ def test_dump_has_the_same_counts_after_a_kill(victim, kind, count):
         no_text = response("u", b"", media_type="image/png")
         write({"a.warc": b"".join(response("u", text.encode()) + no_text for text in texts)})
     elif kind == "mail":
-        no_text = mail("", "application/pkcs7-mime")
+        no_text = mail("", "image/png")
         write({"Inbox": b"".join(mbox(mail(text), no_text) for text in texts)})
     else:
         no_text = wiki_page("T", "no", space=1)
@@ -180,5 +180,6 @@ def test_dump_has_the_same_counts_after_a_kill(victim, kind, count):
         printed = subprocess.run([*command, "--resume"], capture_output=True, check=True).stdout
     expected = Counter(word for text in texts for word in text.split())
     assert output() == {word: str(count) for word, count in expected.items()}
-    counts = {"read": count, "stripped": 0, "skipped": count, "empty": 0}
+    counts = {"read": count, "stripped": 0, "skipped": 0, "empty": 0}
+    counts["empty" if kind == "mail" else "skipped"] = count
     assert json.loads(printed)["notes"]["documents"] == {kind: counts}

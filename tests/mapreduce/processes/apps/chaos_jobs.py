@@ -157,7 +157,7 @@ class MailDate(Lines):
 
 class Compressed(Lines):
     def value(self, line):
-        return gzip.compress(line.encode()).hex()
+        return gzip.compress(line.encode(), mtime=None).hex()
 
 
 class Sample(Lines):
