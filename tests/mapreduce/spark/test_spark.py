@@ -545,14 +545,17 @@ def test_cluster_without_resources_gives_a_notice(cluster, project):
 @in_soak
 @pytest.mark.parametrize("problem", ["cannot start", "lacks a version of pyarrow", "run Python 3"])
 def test_unsuitable_python_of_executors_is_one_sentence(cluster, project, problem):
-    python = project / "nothing"
+    python, settings = project / "nothing", {}
     if "pyarrow" in problem:
         python = make_python(project / "python", set(PACKAGES) - {"pyarrow"})
     elif "Python 3" in problem:
         others = [f"python3.{minor}" for minor in range(11, 16) if minor != sys.version_info.minor]
         usable = [one for one in map(shutil.which, others) if one and not run([one, "-V"]).code]
         python = usable[0] if usable else pytest.skip("there is no other version of Python")
-    with start_command(cluster, "wordcount", "few", **{"spark.pyspark.python": python}) as command:
+        pyspark = map(str, (cluster.home / "python/lib").glob("*.zip"))  # as in a real home
+        settings["spark.executorEnv.PYTHONPATH"] = os.pathsep.join(pyspark)
+    settings["spark.pyspark.python"] = python
+    with start_command(cluster, "wordcount", "few", **settings) as command:
         _, error = command.communicate()
     assert (command.returncode, error.count("\n")) == (1, 1), error
     assert problem in error
