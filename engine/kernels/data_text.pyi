@@ -8,8 +8,8 @@ def json_strings(data: bytes) -> tuple[bytes, int]:
     first damage, or -1.
 
     Each line is read alone, so that it may be any part of an indented value. A comment, and a line
-    that is no JSON, are copied as they stand. A line that stops being JSON after a key is damaged,
-    and gives only the strings before that place.
+    that is no JSON, are copied as they stand. A line is damaged if it stops being JSON within a
+    string, after a key, or after beginning with a brace. It gives only the strings before that.
     """
 
 def json_comma(data: bytes, least: int) -> int:

@@ -53,7 +53,7 @@ static size_t json_strings(const uint8_t *data, size_t size, uint8_t *text, ssiz
         at = stop + (stop < end);
         if (rest == stop) continue;
         if (*rest != '/' || (json_peek(rest + 1, end) != '/' && json_peek(rest + 1, end) != '*')) {
-            if (has_key) {
+            if (has_key || *rest == '"' || *json_skip_spaces(line, end) == '{') {
                 if (*damaged < 0) *damaged = rest - data;
                 continue;
             }

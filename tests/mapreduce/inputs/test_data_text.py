@@ -152,6 +152,12 @@ def test_damaged_json_is_refused_or_named_as_partly_read(capsys):
     assert "read only a part of 1 document" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("text", [r'["one\ntwo", "cut o', '[\n"a\\nb",\n"cut o', r"{'a': 'b\nc'}"])
+def test_json_that_is_damaged_before_any_key_is_refused(text):
+    with pytest.raises(UsageError, match="is not valid JSON"):
+        count(write("a.json", text))
+
+
 @pytest.mark.processes
 @pytest.mark.parametrize(
     ("text", "word"),
