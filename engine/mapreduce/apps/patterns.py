@@ -124,6 +124,11 @@ def word_group(pattern: re.Pattern[str]) -> int:
     return groups[0]
 
 
+def spells_address(pattern: str) -> bool:
+    """Return whether a pattern spells out the beginning of a link's address."""
+    return bool(re.search(r"http|://|www\.|mailto:|href", pattern.replace("\\", "")))
+
+
 def selects_capitals(pattern: str) -> bool:
     """Return whether a pattern tells capitals from small letters on purpose: by a set that lists
     only capitals, such as `[A-Z]` or `[^A-Z0-9]`, or by `(?-i:…)`."""

@@ -40,6 +40,10 @@ counts n-grams, since collocation scores need the total of all words."""
 NGRAM_MAX = 8
 YES, NO = ("yes", "true", "on", "1"), ("no", "false", "off", "0")
 """Accepted texts of a boolean option, in any case."""
+IMPLIED = "implied"
+"""Value of the option `extract` if a count's pattern looks for addresses, and the user has not said
+whether to extract. It means yes, but documents with markup are refused: their text lacks the
+addresses of their links."""
 
 _SWITCHES = (
     "extract", "fold_case", "lower", "no_dictionary", "no_numbers", "ngram_per_sentence", "table",
@@ -91,6 +95,8 @@ def text_option(job: Job, name: str) -> Any:
     if name == "ngram":
         return ngram_sizes(job)[1]
     value = _setting(job, name)
+    if (name, value) == ("extract", IMPLIED):
+        return True
     if name in _SWITCHES:
         if str(value).lower() not in (*YES, *NO, NOT_SET):
             raise UsageError(f"The option {name} is yes or no, not {value!r}.")

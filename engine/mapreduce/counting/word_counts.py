@@ -9,7 +9,7 @@ from engine.errors import JobFailed, RefusedError, UsageError
 from engine.json_text import json_text
 from engine.kernels.frequencies import Batch
 from engine.mapreduce import client
-from engine.mapreduce.apps.text_job import NOT_SET, STOP_WORDS_COUNTER
+from engine.mapreduce.apps.text_job import IMPLIED, NOT_SET, STOP_WORDS_COUNTER
 from engine.mapreduce.counting.sorted_table import SortedTable, TableSource
 from engine.mapreduce.counting.table_tasks import BATCH_ROWS
 from engine.mapreduce.counting.table_threads import ThreadRunner
@@ -68,6 +68,11 @@ class WordCounts:
         min_documents: int = 1,
     ) -> None:
         options = DEFAULT_OPTIONS | dict(request.options) | {"table": "yes"}
+        if (pattern := options.get("word_pattern")) and "extract" not in dict(request.options):
+            from engine.mapreduce.apps.patterns import spells_address
+
+            if spells_address(pattern):
+                options["extract"] = IMPLIED
         # The job keeps rare words, since they are part of the totals.
         self.min_count = _min_count(options.pop("min_count", "1"))
         self.min_documents = min(min_documents, _NUMBER_MAX)

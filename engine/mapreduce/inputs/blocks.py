@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from engine.errors import JobFailed
 from engine.kernels.lines import count_lines
-from engine.mapreduce.apps.text_job import TextJob, text_option
+from engine.mapreduce.apps.text_job import IMPLIED, TextJob, text_option
 from engine.mapreduce.apps.wordcount import WordJob
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.document_counts import PLAIN
@@ -81,6 +81,8 @@ class Reading(Record):
     drops_syntax: bool = False
     """True if such a job reads only the strings of JSON files and the cells of CSV files. A pattern
     of the user's sees these files as they stand."""
+    refuses_markup: bool = False
+    """True if it is unclear whether a pattern should see the text of a document or its source."""
     keeps_bytes: bool = False
     """True if the job passes the bytes of its lines on unchanged, so that they need not be text."""
     has_text_options: bool = False
@@ -126,6 +128,7 @@ def reading_of(job: Job, encoding: str) -> Reading:
         extracts=records == EXTRACTED or (records in TEXTS and text_option(job, "extract")),
         drops_colours=drops_colours,
         drops_syntax=drops_colours and records in TEXTS and not text_option(job, "word_pattern"),
+        refuses_markup=drops_colours and job.settings["extract"] == IMPLIED,
         keeps_bytes=job.native == "sort",
         has_text_options=isinstance(job, TextJob),
         selection=vars(job).get("_engine_selection", Selection()),

@@ -527,6 +527,11 @@ class DocumentReader:
     def check_listed(self, inputs: Iterable[InputFile]) -> None:
         """Raise UnreadableFile if the name of an input already shows that the job would end at
         it."""
+        if self.reading.refuses_markup and self._kind_of:
+            from engine.mapreduce.inputs.extraction.kinds import listed_kinds
+
+            for path, kind in listed_kinds(inputs):
+                self._extractor.check_markup(path, kind)
         if self.counts_documents and not self._skips:
             from engine.mapreduce.inputs.early_refusals import check_listed
 

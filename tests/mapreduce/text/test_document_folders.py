@@ -23,7 +23,7 @@ from mapreduce.text.sample_documents import (
 from support import engine, import_or_skip
 
 from engine.errors import EngineError, JobFailed, UsageError
-from engine.mapreduce import document_names
+from engine.mapreduce import count, document_names
 from engine.mapreduce.execution import input_report
 from engine.mapreduce.inputs.extraction import extractor
 from engine.mapreduce.messages import InputNote, InputsNoted, RunAccepted
@@ -204,3 +204,22 @@ def test_notebook_gives_the_text_of_its_cells(name):
     ]
     _, texts = extract({name: json.dumps({"cells": cells, "nbformat": 4}, indent=1)})
     assert texts[name].split() == ["Café", "link", "plot(x)"]
+
+
+@pytest.mark.parametrize("pattern", [r"https?://[a-z.]+/", r"\w+:\/\/[a-z.]+/", "http[a-z.:/]+"])
+@pytest.mark.parametrize("name", ["a.md", "a.zip"])
+def test_pattern_for_addresses_needs_a_choice_in_a_document(name, pattern):
+    import_or_skip("pyromark", "text")
+    text, linked, bare = (
+        b"[this](https://a.org/) https://b.org/",
+        "https://a.org/",
+        "https://b.org/",
+    )
+    Path(name).write_bytes(zipped({"a.md": text, "b": ""}) if name == "a.zip" else text)
+    with pytest.raises(UsageError, match=r"a\.md is Markdown, whose text lacks the addresses"):
+        count(name, word_pattern=pattern, skip_unreadable=True)
+    assert count(name, word_pattern=pattern, extract=False) == {linked: 1, bare: 1}
+    assert count(name, word_pattern=pattern, extract=True) == {bare: 1}
+    assert count(name, word_pattern=r"\b\w{4}\b") == {"this": 1}
+    Path("a.log").write_bytes(b"\x1b[1m" + text.replace(b".org", b"\x1b[0m.org"))
+    assert count("a.log", word_pattern=pattern) == {linked: 1, bare: 1}

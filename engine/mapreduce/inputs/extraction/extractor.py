@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 
+from engine.errors import UsageError
 from engine.mapreduce.document_names import NO_TEXT, PARTLY_READ
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.blocks import Block, Document, Reading
@@ -50,12 +51,21 @@ class Extractor:
 
     def __init__(self, reading: Reading) -> None:
         self._encoding, self._skips = reading.encoding, reading.selection.skips_unreadable
-        self._scratch = reading.scratch
+        self._scratch, self._refuses_markup = reading.scratch, reading.refuses_markup
         self._process = ExtractionProcess(reading.beat)
 
     def close(self) -> None:
         """Stop the helper process that runs the parsers. It starts again when it is needed."""
         self._process.close()
+
+    def check_markup(self, path: str, kind: str) -> None:
+        """Raise UsageError if the job's pattern may be meant for the markup of this document."""
+        if self._refuses_markup and kind not in ("", kinds.WET, kinds.SUBTITLES):
+            raise UsageError(
+                f"{path} is {kind}, whose text lacks the addresses of its links; add --no-extract "
+                "to apply --word-pattern to files as they stand, or --extract to apply it to their "
+                "text."
+            )
 
     def cut(
         self, document: Document, source: Source, note: Note, random_access: Opener | None = None
@@ -78,6 +88,7 @@ class Extractor:
             note(count_note(kind, SKIPPED))
             note(InputNote(NO_TEXT, path, 1, detail=kind))
             return
+        self.check_markup(path, kind)
         kinds.check_installed(path, kind)
         if KINDS[kind].bundle:
             yield from _bundle_dump(document, source, note)
