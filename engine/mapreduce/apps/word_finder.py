@@ -10,8 +10,10 @@ from itertools import islice, pairwise
 from engine.errors import UsageError
 from engine.kernels.tokens import PADDING, NgramRule, Tokenizer
 from engine.mapreduce.apps.text_job import is_switched_off, ngram_sizes, text_option
+from engine.mapreduce.document_names import PARTLY_READ
 from engine.mapreduce.inputs.file_types import UnreadableFile
 from engine.mapreduce.job import Job
+from engine.mapreduce.messages import InputNote
 from engine.record import Record
 from engine.static_typing import TYPE_CHECKING
 
@@ -39,6 +41,9 @@ keys are the codes and the name of each language."""
 _FIRST_LINE = "\u4e00\u4e00\n"
 """Chinese text that is put before each text for ICU, to make it load its dictionary of Chinese and
 Japanese. Without that, it splits some Kana differently."""
+_LEFT_OUT = "\u4e00"
+"""Stands for text that is left out for lack of a dictionary. It would need one itself, so it is no
+part of any other word."""
 
 
 class WordRule(Record):
@@ -158,6 +163,9 @@ class WordFinder:
         self.stop_words = frozenset(stop_words)
         self.path = "a text"
         """Name of the current document, for messages."""
+        self.note_skipped: Callable[[InputNote], object] | None = None
+        """If set, text that needs a missing dictionary is left out, and reported to this function."""
+        self._has_left_out = False
         self.has_ngrams = rule.sizes[1] > 1
         self.tokenizer = Tokenizer(
             "unicode" if rule.pattern else rule.words,
@@ -217,7 +225,10 @@ class WordFinder:
 
     def _written_words(self, text: bytes, ends: Iterable[int] | None) -> bytes:
         if not self.rule.pattern:
-            return self.tokenizer.tokens(text, ends)
+            tokens = self.tokenizer.tokens(text, ends)
+            if self._has_left_out:
+                return tokens.replace(_LEFT_OUT.encode(), _BREAK.encode())
+            return tokens
         if ends is None:
             return self._match(text) + PADDING
         documents = (self._match(text[start:end]) for start, end in pairwise([0, *ends]))
@@ -229,6 +240,11 @@ class WordFinder:
         try:
             from icu4py.breakers import WordBreaker
         except ImportError as error:
+            reason = "needs the package icu4py"
+            if self.note_skipped:
+                self.note_skipped(InputNote(PARTLY_READ, self.path, 1, detail=reason))
+                self._has_left_out = True
+                return [_LEFT_OUT, "\n"] * text.count("\n")
             from engine.extras import install_advice
 
             sample = text.partition("\n")[0][:20]
@@ -237,7 +253,7 @@ class WordFinder:
                 "the package icu4py; count its characters with --no-dictionary, leave it out with "
                 f"--exclude or --skip-unreadable, or {install_advice('text')}"
             )
-            raise UnreadableFile(message, "needs the package icu4py", name=self.path) from error
+            raise UnreadableFile(message, reason, name=self.path) from error
         segments = iter(WordBreaker(_FIRST_LINE + text, ""))
         return islice(segments, list(WordBreaker(_FIRST_LINE, "")).index("\n") + 1, None)
 

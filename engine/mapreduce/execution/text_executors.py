@@ -91,6 +91,8 @@ class IndexExecutor(_TextExecutor):
         self._words = WordTable(1, share, rule=name, isa=config.isa)
         self._name = ""
         super().__init__(config._replace(memory=memory - share), job, page)
+        if self._finder:
+            self._finder.note_skipped = self.documents.reading.note_skipped
 
     @property
     def keys(self) -> int:

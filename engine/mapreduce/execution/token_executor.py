@@ -82,6 +82,7 @@ class TokenExecutor(CountExecutor):
     def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
         super().__init__(config, job, page)
         self._finder = make_finder(job, self.documents.reading.word_rule, config.isa, config.memory)
+        self._finder.note_skipped = self.documents.reading.note_skipped
         self._stop_words = [word.encode() for word in self._finder.stop_words]
         self._by = text_option(job, "by")
         self._packs = self._by == "document" and not self.documents.reading.field

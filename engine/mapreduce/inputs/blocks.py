@@ -105,6 +105,11 @@ class Reading(Record):
     """Callback that receives each observation about the input (`InputNote`) while records are read,
     such as a skipped file. The job's warnings are built from these."""
 
+    @property
+    def note_skipped(self) -> Callable[[InputNote], object] | None:
+        """Return `note` if the job may skip unreadable text, and otherwise None."""
+        return self.note if self.selection.skips_unreadable else None
+
 
 def reading_of(job: Job, encoding: str) -> Reading:
     """Return the settings with which a job reads its inputs. `encoding` is the job's `--encoding`

@@ -15,6 +15,7 @@ from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.blocks import Block, Document, Reading, RecordReader
 from engine.mapreduce.inputs.decoding.decoder_threads import DecoderThreads
 from engine.mapreduce.inputs.decoding.decompression import DamagedInput
+from engine.mapreduce.inputs.decoding.invalid_text import first_invalid
 from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.decoding.unpacking import OpenInput, Unpacker
 from engine.mapreduce.inputs.document_counts import (
@@ -392,7 +393,7 @@ class DocumentReader:
             return None
         if self.texts.data_kind and self.texts.data_kind(names[0], data):
             return None
-        if self._skips and self.texts.may_refuse(data):
+        if self._skips and first_invalid(data) >= 0:
             return None
         document = tuple.__new__(Document, (*names, name, "utf-8", "", (), PLAIN))
         return tuple.__new__(Block, (document, data, 0, len(data), 1, 0))

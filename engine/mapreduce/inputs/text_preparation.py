@@ -4,7 +4,6 @@ bytes, and removes the syntax and the colour codes that are no words."""
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cached_property
 
 from engine.kernels.lines import is_utf8
 from engine.mapreduce.document_names import REPLACED
@@ -20,7 +19,6 @@ from engine.mapreduce.messages import InputNote
 from engine.static_typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from engine.mapreduce.apps.word_finder import WordFinder
     from engine.mapreduce.inputs.records.data_records import DataReader
 
 START_BYTES = 1 << 20
@@ -95,26 +93,6 @@ class TextPreparation:
         start = source.peek(min(size, source.available()))
         if not self._replaces:
             self.check(document, start, is_whole=len(start) < size and bool(source.whole()))
-        if self._finder_without_dictionary and not start.isascii():
-            self._finder_without_dictionary.path = document.path
-            self._finder_without_dictionary.tokens(start)
-
-    def may_refuse(self, text: bytes) -> bool:
-        """Return whether `check_start` may refuse a whole text."""
-        return first_invalid(text) >= 0 or self._finder_without_dictionary is not None
-
-    @cached_property
-    def _finder_without_dictionary(self) -> WordFinder | None:
-        """Return a finder that refuses the texts which the job must skip because the package that
-        splits Chinese is missing, or None if there can be no such texts."""
-        reading = self._reading
-        if not reading.selection.skips_unreadable or not reading.word_rule or reading.field:
-            return None
-        from importlib.util import find_spec
-
-        from engine.mapreduce.apps.word_finder import WordFinder
-
-        return None if find_spec("icu4py") else WordFinder(reading.word_rule)
 
     def _data_reader(self, kind: str) -> DataReader:
         return self._reader(kind)  # type: ignore[return-value]

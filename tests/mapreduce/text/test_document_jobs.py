@@ -121,7 +121,7 @@ def test_plain_text_is_still_cut_into_ranges():
 @pytest.mark.parametrize("name", ["z.pdf", "z.zip", "z.md", "z.txt"])
 def test_missing_package_ends_the_count_unless_files_are_skipped(name):
     pdf = one_of_each()["a.pdf"]
-    files = {"z.pdf": pdf, "z.zip": zipped({"a": "", "b": pdf}), "z.md": "# A", "z.txt": "a 朋友"}
+    files = {"z.pdf": pdf, "z.zip": zipped({"a": "", "b": pdf}), "z.md": "# A", "z.txt": "朋友"}
     write({"a.txt": "word", name: files[name]})
     command = ("count", "in", "--out", "-", "--on", "inline")
     ran = engine(*command, code=WITHOUT_PACKAGES)
@@ -129,7 +129,23 @@ def test_missing_package_ends_the_count_unless_files_are_skipped(name):
     assert re.search(f"{name}.* --skip-unreadable.* install it with: ", ran.err)
     ran = engine(*command, "--skip-unreadable", code=WITHOUT_PACKAGES)
     assert ran.out.splitlines()[1:] == ["word,1,1,1000000.0"]
-    assert "left out 1 document that cannot be read" in ran.err
+    assert ("read only a part of" if name == "z.txt" else "left out") + " 1 document" in ran.err
+
+
+@pytest.mark.parametrize("how", ["--on inline", "--workers 2", "--field text"])
+def test_text_that_needs_the_missing_dictionary_is_skipped_anywhere_in_a_file(how):
+    text = "a b 朋友 c d\n\n"
+    if "field" in how:
+        write({"z.jsonl": (json.dumps({"text": text}) + "\n") * 1000})
+    else:
+        write({"z.txt": "plain\n\n" * 200_000 + text * 1000})
+    command = ("count", "in", "--ngram", "2", "--out", "-", "--skip-unreadable", *how.split())
+    ran = engine(*command, code=WITHOUT_PACKAGES)
+    assert [row.split(",")[:2] for row in ran.out.splitlines()[1:]] == [
+        ["a b", "1000"],
+        ["c d", "1000"],
+    ]
+    assert re.search(r"a part of 1 document: \S+z\.\w+ \(needs the package icu4py", ran.err)
 
 
 def test_missing_package_is_noticed_before_any_file_is_read():

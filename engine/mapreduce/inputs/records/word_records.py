@@ -16,7 +16,7 @@ from functools import cached_property, partial
 from engine.errors import JobFailed
 from engine.kernels.tokens import ITALICS_REACH, prose_cut
 from engine.mapreduce.inputs.blocks import Block, Document, RecordReader
-from engine.mapreduce.inputs.colour_codes import without_colours
+from engine.mapreduce.inputs.colour_codes import ESCAPE, colour_spans, without_colours
 from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.records.record_formats import RECORD_BYTES_MAX
 from engine.static_typing import TYPE_CHECKING, BinaryIO
@@ -33,6 +33,7 @@ leave most of the CPU cache to the table of counts."""
 _separator = re.compile(rb"[^A-Za-z\x80-\xff]")
 _space, _line_end = re.compile(rb"[\0-\x1a\x1c- ]"), re.compile(rb"\n")
 """`_space` lacks the escape character, with which a colour code begins."""
+_NO_SPACE = bytes(range(256)).translate(None, b" \t\r\n")
 
 
 class WordReader(RecordReader):
@@ -46,7 +47,7 @@ class WordReader(RecordReader):
         cut without splitting a word or a phrase in italics, or 0 if there is none."""
         rule = self.reading.word_rule
         if self._is_prose:
-            return prose_cut(data, size)
+            return self._prose_cut(lambda count, at: data[at : at + count], size, len(data))
         if rule is None:
             end = _space if self.reading.drops_colours else _separator
         else:
@@ -59,14 +60,26 @@ class WordReader(RecordReader):
         search reaches `end` without finding one."""
         if not start or not self._is_prose:
             return super().first_record(document, file, start, end)
-        for at in range(start, end, 2 * ITALICS_REACH):
-            first = max(at - ITALICS_REACH, 0)
-            data = os.pread(file.fileno(), 4 * ITALICS_REACH, first)
-            if found := prose_cut(data, at - first):
+        return self._prose_cut(partial(os.pread, file.fileno()), start, end) or end
+
+    def _prose_cut(self, read: Callable[[int, int], bytes], start: int, end: int) -> int:
+        """Return the first offset from `start` on at which the rule "prose" can cut a text, or 0 if
+        there is none before `end`. `read(size, offset)` reads the text."""
+        reach = 2 * ITALICS_REACH
+        while True:
+            first = max(start - reach, 0)
+            data = read(size := start - first + reach, first)
+            is_final = len(data) < size
+            if self.reading.drops_colours and ESCAPE in data:
+                found = _cut_among_colours(data, start - first, is_first=not first)
+            else:
+                found = prose_cut(data, start - first)
+                is_final |= start + reach >= end + ITALICS_REACH
+            if found > 0:
                 return first + found
-            if len(data) < 4 * ITALICS_REACH:
-                break
-        return end
+            if reach > RECORD_BYTES_MAX or (is_final and not found):
+                return 0
+            reach *= 2
 
     @cached_property
     def _is_prose(self) -> bool:
@@ -145,7 +158,11 @@ class WordReader(RecordReader):
             text = read(end - start, start)
             if not start:
                 return self._context_of(block, before, text)[0]
-            if cut := self.record_end(block.document, text, ITALICS_REACH if self._is_prose else 1):
+            if self._is_prose:
+                cut = self._prose_cut(read, start + 1, end) - start
+            else:
+                cut = self.record_end(block.document, text, 1)
+            if 0 < cut <= len(text):
                 context, is_complete = self._context_of(block, b"", text[cut - 1 :])
                 if is_complete:
                     return context
@@ -168,4 +185,27 @@ class WordReader(RecordReader):
     def _finder(self) -> WordFinder:
         from engine.mapreduce.apps.word_finder import WordFinder
 
-        return WordFinder(self.reading.word_rule)
+        finder = WordFinder(self.reading.word_rule)
+        finder.note_skipped = self.reading.note_skipped
+        return finder
+
+
+def _cut_among_colours(data: bytes, start: int, *, is_first: bool) -> int:
+    """Return `prose_cut` for a part of a text whose colour codes will be removed, or -1 if too
+    little remains before `start`. `is_first` says that the part begins the text."""
+    # Either end of the part may lie within a code, but no code has white space.
+    left = 0 if is_first else len(data) - len(data.lstrip(_NO_SPACE))
+    right = len(data.rstrip(_NO_SPACE))
+    part = data[left:right] if ESCAPE in data[right:] else data[left:]
+    codes, start = colour_spans(part), start - left
+    plain_start = start - sum(min(end, start) - begin for begin, end in codes if begin < start)
+    if not is_first and plain_start < ITALICS_REACH:
+        return -1
+    if any(begin < start <= end for begin, end in codes):
+        plain_start += 1
+    if not (found := prose_cut(without_colours(part), plain_start)):
+        return 0
+    for begin, end in codes:
+        if begin < found:
+            found += end - begin
+    return left + found
