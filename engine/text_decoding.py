@@ -8,6 +8,9 @@ from engine.errors import UsageError
 
 _HEAD_BYTES = 4096
 WIDE_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE)
+ISO_2022 = rb"\x1b\$(?:[@AB][!-~]|[()][A-H])"
+"""Matches an escape sequence with which ISO-2022 begins Japanese, Korean or Chinese. Such a text is
+valid UTF-8 too."""
 _CONTROL = "[\0-\x08\x0e-\x1a\x1c-\x1f]"
 _FIRST_ASCII = rb"(?s)(?:....)*?(?=\0\0\0.|.\0\0\0)|(?:..)*?(?=\0\s|\s\0)|(?:..)*?(?=.?\0)|"
 """Matches the text before an ASCII character of UTF-32 or UTF-16. White space is preferred, because
@@ -63,6 +66,11 @@ def decode_text(data: bytes, name: str) -> str:
     """Return the text of the small file `name`, without a byte-order mark. Raises UsageError unless
     it is in UTF-8, UTF-16 or UTF-32."""
     encoding = unicode_encoding(data)
+    if encoding == "utf-8" and b"\x1b$" in data:
+        import re
+
+        if found := re.search(ISO_2022, data):
+            raise undecodable(name, data.count(b"\n", 0, found.start()) + 1, encoding)
     try:
         return data.decode(encoding).removeprefix("\N{BYTE ORDER MARK}")
     except UnicodeDecodeError as error:

@@ -214,13 +214,13 @@ def _may_be_replaced(request: Request, error: str) -> bool:
         return False
     from contextlib import suppress
 
-    from engine.mapreduce.inputs.decoding.unpacking import has_replaced_members
+    from engine.mapreduce.inputs.decoding.unpacking import needs_two_passes
 
     names = [name for name in request.inputs if name != "-" and not is_url(name)]
     with suppress(EngineError):
         for entry in find_inputs(names, selection):
             if f"{entry.path}/" in error and entry.size <= _SEARCHED_BYTES_MAX:
-                return has_replaced_members(entry.path)
+                return needs_two_passes(entry.path)
     return False
 
 

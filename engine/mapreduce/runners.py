@@ -12,7 +12,7 @@ from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.handover import hand_to_local_workers, hand_to_new_processes
 from engine.mapreduce.inputs import chunk_files
 from engine.mapreduce.inputs.document_counts import document_counts, named_documents, skip_warnings
-from engine.mapreduce.inputs.file_types import RESUME_ADVICE, SKIPPABLE
+from engine.mapreduce.inputs.file_types import SKIPPABLE, resume_advice
 from engine.mapreduce.inputs.input_warnings import check_inputs, input_warnings
 from engine.mapreduce.job import hooks_of, is_join, is_map_only
 from engine.mapreduce.loading.job_loader import find_job_class, is_native
@@ -236,7 +236,7 @@ def _run_scheduler(environment: JobEnvironment, workers: int, lease: int) -> Job
     if dict(result.counters)["bytes"] < KEPT_BYTES_MIN and not plan.recovered.resumed:
         return result
     environment.output.keep_after_refusal()
-    return result._replace(detail=RESUME_ADVICE)
+    return result._replace(detail=resume_advice(result.text))
 
 
 def _summary(environment: JobEnvironment, result: JobResult, start: float, workers: int) -> Summary:

@@ -63,7 +63,8 @@ static const uint8_t *italics_start(const uint8_t *text, const uint8_t *last, co
     if (first[1] <= ' ' || is_one_of(first[1], ",:;") || (first > text && first[-1] == '_')) return NULL;
     /* Italics that begin inside a word look like the name a_b_, unless they end as in gentle_men!_ */
     if (follows_name(text, first) && (has_spaces || !is_one_of(last[-1], ".!?"))) return NULL;
-    if (first > text && first[-1] == '.' && follows_name(text, first - 1)) return NULL; /* self._a */
+    /* self._a and f(_a, b_) are source code. */
+    if (first > text && is_one_of(first[-1], ".(") && follows_name(text, first - 1)) return NULL;
     if (has_spaces && is_assigned(last, end)) return NULL;
     return is_phrase(first + 1, last) ? first : NULL;
 }

@@ -82,12 +82,12 @@ def test_corrected_input_needs_no_force(command, capsys):
 
 def test_first_corpus_is_kept_if_the_second_is_refused(capsys, read):
     engine = InProcess(capsys, "count", "in", "--against", "other", "--on", "inline")
-    write("other/a.rtf", "{\\rtf1 word}")
+    write("other/a", "{\\rtf1 word}")
     write("other/b.txt", "word")
-    assert "add --resume" in engine().err
+    assert "add --resume as well as --skip-unreadable." in engine().err
     read.clear()
     assert engine("--resume", "--skip-unreadable").code == 0
-    assert read == ["a.rtf", "b.txt"]
+    assert read == ["a", "b.txt"]
 
 
 def test_work_that_was_done_with_a_flag_is_not_resumed_without_it():
@@ -121,6 +121,12 @@ def test_listing_names_the_unreadable_documents_before_the_work_begins(read):
     assert read == []
 
 
+def test_listing_of_the_second_corpus_is_checked_before_the_first_is_read(capsys, read):
+    write("other/y.tex", "\\section{A}")
+    ran = InProcess(capsys, "count")("in", "--against", "other", "--on", "inline")
+    assert (ran.code, "y.tex is LaTeX" in ran.err, read) == (2, True, [])
+
+
 @pytest.mark.parametrize("extract", [True, False])
 def test_listing_shows_a_pdf_that_the_job_cannot_read(extract, read):
     os.truncate(write("in/z.pdf", "%PDF-1.7"), 513 << 20)
@@ -131,7 +137,7 @@ def test_listing_shows_a_pdf_that_the_job_cannot_read(extract, read):
 
 def test_wrong_resume_of_a_count_without_a_file_keeps_the_work(read):
     write("in/z", b"caf\xe9")
-    with pytest.raises(EngineError, match="add --resume"):
+    with pytest.raises(EngineError, match="--resume as well as --encoding or --replace-invalid"):
         count("in", on="inline")
     with pytest.raises(RefusedError):
         count("in", on="inline", resume=True, exclude="z")

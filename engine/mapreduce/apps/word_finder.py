@@ -164,7 +164,7 @@ class WordFinder:
         self.path = "a text"
         """Name of the current document, for messages."""
         self.note_skipped: Callable[[InputNote], object] | None = None
-        """If set, text that needs a missing dictionary is left out, and reported to this function."""
+        """If set, text that needs a missing dictionary is left out, and reported to it."""
         self._has_left_out = False
         self.has_ngrams = rule.sizes[1] > 1
         self.tokenizer = Tokenizer(
@@ -272,9 +272,13 @@ class WordFinder:
 
     @cached_property
     def _pattern(self) -> re.Pattern[str]:
-        from engine.mapreduce.apps.patterns import needs_ignore_case
+        from unicodedata import normalize
 
-        pattern = self.rule.pattern
+        from engine.mapreduce.apps.patterns import needs_ignore_case, selects_capitals
+
+        pattern = normalize("NFC", self.rule.pattern)
+        if self.rule.form_case != "keep" and not selects_capitals(pattern):
+            return re.compile(pattern, re.IGNORECASE)
         if self.rule.case == "keep" or self._matches_as_written:
             return re.compile(pattern)
         # The flag makes matching slower.

@@ -17,7 +17,7 @@ from engine.mapreduce.counting.totals import Totals, totals_by_size
 from engine.mapreduce.counting.work_folder import WorkFolder
 from engine.mapreduce.inputs.extraction.kinds import extraction_variant
 from engine.mapreduce.inputs.input_files import public_name
-from engine.mapreduce.inputs.listing import find_inputs, find_small_inputs, selection_for
+from engine.mapreduce.inputs.listing import find_inputs, selection_for
 from engine.mapreduce.other_releases import OTHER_RELEASE, RELEASE, own_release, stdin_is_gone
 from engine.mapreduce.outputs.output_committer import OUTPUT_PREFIX
 from engine.mapreduce.request import Request, Summary, default_memory, memory_to_fill
@@ -116,7 +116,7 @@ class WordCounts:
         reducers = self.requests[0].reducers or self._default_reducers()
         self.requests = [request._replace(reducers=reducers) for request in self.requests]
         if len(self.requests) > 1:
-            _check_paths(self.requests[1].inputs)
+            _check_listing(self.requests[1])
         self._run_jobs()
 
     def _default_reducers(self) -> int:
@@ -281,11 +281,17 @@ def _check_collocations(options: dict[str, str], against: tuple[str, ...]) -> No
         raise UsageError("--collocations ranks pairs of words; leave out --ngram.")
 
 
-def _check_paths(names: tuple[str, ...]) -> None:
-    """Raise an error if one of these inputs does not exist. This finds a typo in `--against` before
-    the first corpus is counted."""
-    for name in filter(None, names):
-        find_small_inputs([name], 0, 0)
+def _check_listing(request: Request) -> None:
+    """Raise an error if an input of a request is missing, or unreadable by its name. This
+    refuses the corpus of `--against` before the first one is counted."""
+    from engine.mapreduce.apps.wordcount import WordCount
+    from engine.mapreduce.inputs.blocks import reading_of
+    from engine.mapreduce.inputs.documents import DocumentReader
+    from engine.mapreduce.loading.job_loader import create_job
+
+    files = find_inputs(request.inputs, selection_for(request))
+    reading = reading_of(create_job(WordCount, request.app, request.options), "")
+    DocumentReader(reading).check_listed([one for one in files if not one.is_stream])
 
 
 def _run_job(request: Request, path: str) -> Summary:

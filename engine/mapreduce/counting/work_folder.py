@@ -28,7 +28,7 @@ import signal
 
 from engine.errors import EngineError, JobFailed, RefusedError, UsageError
 from engine.kernels.checksum import crc32c
-from engine.mapreduce.inputs.file_types import RESUME_ADVICE, DamagedFile, UnreadableFile
+from engine.mapreduce.inputs.file_types import DamagedFile, UnreadableFile, resume_advice
 from engine.mapreduce.inputs.input_files import is_url, public_name, without_file_scheme
 from engine.mapreduce.outputs.output_committer import (
     RESULT_PREFIX,
@@ -247,8 +247,8 @@ class WorkFolder:
     def _is_kept_after(self, error: BaseException) -> bool:
         is_unreadable = isinstance(error, UnreadableFile | DamagedFile)
         if is_unreadable and not self._remote and self._keep_after_refusal():
-            if RESUME_ADVICE not in getattr(error, "__notes__", ()):
-                error.add_note(RESUME_ADVICE)
+            if (advice := resume_advice(str(error))) not in getattr(error, "__notes__", ()):
+                error.add_note(advice)
             return True
         if (
             self._result is None

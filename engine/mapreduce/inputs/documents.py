@@ -90,7 +90,7 @@ class DocumentReader:
         self._plain_format = reading.records if is_plain else ""
         self._skips = reading.selection.skips_unreadable
         self.counts_documents = reading.records in TEXTS and not reading.field
-        self._kind_of: Callable[[str, bytes], str] | None = None
+        self._kind_of: Callable[..., str] | None = None
         if reading.extracts and not reading.field:
             from engine.mapreduce.inputs.extraction.kinds import kind_of
 
@@ -370,7 +370,7 @@ class DocumentReader:
     ) -> Iterable[Block]:
         shown = f"{archive[2] or archive[1]}/{found.member}" if self.several else ""
         names = (found.path, found.member, shown)
-        if block := self.as_block(names, found.source.whole(), size):
+        if not found.has_page and (block := self.as_block(names, found.source.whole(), size)):
             return [block]
         return self._read_document(found, names, found.member, None, size, notes)
 
@@ -413,7 +413,9 @@ class DocumentReader:
         name = self.format_of(typed_name, head)
         if FORMATS[name].content == TEXT and not is_raw:
             path = found.inner_path or found.path
-            kind = (found.kind or self._kind_of(path, head)) if self._kind_of else ""
+            kind = ""
+            if self._kind_of:
+                kind = found.kind or self._kind_of(path, head, found.has_page)
             if kind in ("", BINARY_FILE) and self._is_left_out_as_binary(found, path, head):
                 notes += _binary_notes(found.path)
                 return

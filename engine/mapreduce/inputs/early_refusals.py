@@ -14,7 +14,8 @@ _SHOWN_MAX = 5
 _NOT_PLAIN = (
     *file_types.ZIPPED_DOCUMENTS, ".pdf", ".rtf", ".doc", ".xls", ".ppt", ".xlsm", ".pages",
     ".numbers", ".key", ".msg", ".7z", ".rar", ".parquet", ".orc", ".avro", ".arrow", ".feather",
-    ".h5", ".hdf5", ".db", ".sqlite", ".sqlite3", ".duckdb",
+    ".h5", ".hdf5", ".db", ".sqlite", ".sqlite3", ".duckdb", ".djvu", ".chm", ".wpd", ".pst",
+    ".mobi", ".azw3",
 )  # fmt: skip
 """Suffixes of the formats that `file_types` recognises as no plain text."""
 

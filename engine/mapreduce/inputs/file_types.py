@@ -48,6 +48,8 @@ ZIPPED_DOCUMENTS = (".docx", ".pptx", ".xlsx", ".odt", ".odp", ".ods", ".epub")
 """Suffixes of documents that are stored as zip files."""
 MARKDOWN_SUFFIXES = (".md", ".markdown", ".mdown", ".mkd", ".mdx", ".rmd", ".qmd")
 LATEX_SUFFIXES = (".tex", ".latex", ".ltx")
+PAGE_FOLDERS = ("_files", "_fichiers", "-Dateien")
+"""Endings of the folder in which a browser saves the scripts and pictures of a page."""
 MAIL_INDEX = b"// <!-- <mdb:mork:"
 """First bytes of the index beside each mailbox of Thunderbird. It is skipped like a binary file."""
 OLD_OFFICE = b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1"
@@ -98,6 +100,10 @@ UNSUPPORTED_IF_BINARY: tuple[tuple[tuple[bytes, ...], str, str], ...] = (
     ((b"ORC",), "an ORC file", TO_PARQUET.format("pyarrow.orc.read_table")),
     ((b"FEA1",), "a Feather (Arrow) file", TO_PARQUET.format("pyarrow.feather.read_table")),
     ((b"PAR1",), PARQUET, AS_PARQUET),
+    ((b"AT&TFORM",), "a DjVu document", AS_TEXT),
+    ((b"ITSF",), "a help file (CHM)", AS_TEXT),
+    ((b"\xffWPC",), "a WordPerfect document", AS_TEXT),
+    ((b"!BDN",), "a mailbox of Outlook", "export it as mbox"),
     ((b"PARE",), "an encrypted Parquet file", "write it again without encryption"),
 )
 """More formats that cannot be read as plain text, as (magic numbers, description, advice). A text
@@ -130,6 +136,10 @@ _PACKED_ENDS = frozenset(suffix[-3:] for suffix in _PACKED_SUFFIXES)
 """The last three characters of each suffix of a compressed file or archive. They allow a quick
 first test, which matters because it runs for every small file."""
 _CONTROLS = bytes((*range(1, 9), *range(14, 27), *range(28, 32)))
+_WITH_METADATA = (
+    b"\xff\xd8\xff", b"\x89PNG", b"GIF8", b"II*\0", b"MM\0*", b"8BPS", b"RIFF", b"ID3",
+)  # fmt: skip
+"""First bytes of the pictures and sounds that may begin with kilobytes of metadata as text."""
 _STAND_INS = (
     ((b"<!doctype html", b"<html", b"<head"), "a web page"),
     ((b"<error>",), "the error message of a server"),
@@ -164,10 +174,13 @@ class DamagedFile(JobFailed):
 
 SKIPPABLE: dict[str, type[EngineError]] = {"unreadable": UnreadableFile, "damaged": DamagedFile}
 """The errors after which a job keeps its finished work, by their `Failed.reason`."""
-RESUME_ADVICE = (
-    "engine: the finished work is kept; to use it, add --resume as well as --skip-unreadable, "
-    "--replace-invalid or --encoding."
-)
+
+
+def resume_advice(message: str) -> str:
+    """Return how to go on with the finished work of a job that has ended with this message."""
+    flags = [one for one in ("--encoding", "--replace-invalid") if one in message]
+    added = " or ".join(flags) or "--skip-unreadable"
+    return f"engine: the finished work is kept; to use it, add --resume as well as {added}."
 
 
 def is_plain_text(data: bytes) -> bool:
@@ -236,8 +249,16 @@ def is_binary(data: bytes) -> bool:
     head = data[:HEAD_BYTES]
     if 0 not in head or not _has_controls(head):
         return False
+    if head.startswith(_WITH_METADATA):
+        return True
     text = head.translate(None, b"\0" + _CONTROLS).decode("utf-8", "replace")
     return 16 * len(text.replace("\ufffd", "").encode()) < 15 * len(head)
+
+
+def pages_of(folder: str) -> list[str]:
+    """Return the paths of the web pages beside which a browser would have saved this folder."""
+    stems = (folder.removesuffix(end) for end in PAGE_FOLDERS if folder.endswith(end))
+    return [stem + suffix for stem in stems for suffix in (".htm", ".html")]
 
 
 def is_packed(path: str, data: bytes) -> bool:
@@ -296,6 +317,8 @@ def _identify(data: bytes) -> tuple[str, str] | None:
             return what, advice
     if data.startswith(b"\xff\xff\xff\xff") and data[6:12] == b"\0\0\x10\0\0\0":
         return "an Arrow stream", TO_PARQUET.format("pyarrow.ipc.open_stream")
+    if data[60:68] == b"BOOKMOBI" and 0 in data[:60]:
+        return "an e-book (MOBI)", "convert it to EPUB"
     if data[8:12] == b"DUCK" and data[13:20] == bytes(7):
         return "a DuckDB database", "export its tables as CSV or Parquet"
     return None

@@ -617,6 +617,8 @@ def _check_outside_archives(name: str) -> None:
         if members and is_archive_name(archive):
             found = [archive] if os.path.lexists(archive) else list(iglob(archive, recursive=True))
             if found and not any(map(os.path.isdir, found)):
+                if split_hidden(parts[end:])[1]:
+                    raise UsageError(f"{name}: a path ends at an archive; unpack it first.")
                 raise UsageError(
                     f"{name}: a path ends at an archive; to choose among its members, "
                     f"give {quote_path(archive)} --include{'=' if members[0] == '-' else ' '}"

@@ -81,7 +81,8 @@ class TextPreparation:
         place = f"byte {offset + at}" if offset else f"line {text.count(10, 0, at) + 1}"
         if document.kind not in (PLAIN, *DATA_TEXTS) or FORMATS[document.format].content != TEXT:
             place = "its text"
-        raise invalid_text(document.path, place, document.encoding, text, at)
+        has_option = self._reading.encoding not in ("", "utf-8")
+        raise invalid_text(document.path, place, document.encoding, text, at, has_option=has_option)
 
     def check_start(self, document: Document, source: Source, size: int) -> None:
         """Refuse a document if its first `size` bytes are unreadable, before any of it is used."""

@@ -136,7 +136,9 @@ def _bind_csv_settings(job: Job, flags: dict[str, str], app: str, *, may_be_unus
 
     Raises UsageError if CSV flags were given to a job that reads no CSV, unless `may_be_unused`.
     """
-    if job.records in ("csv", "auto") or (job.records == "lines" and text_option(job, "field")):
+    reads_cells = list(flags) == ["csv-delimiter"] and text_option(job, "extract")
+    has_columns = job.records == "lines" and text_option(job, "field")
+    if job.records in ("csv", "auto") or has_columns or reads_cells:
         from engine.mapreduce.inputs.records.csv_settings import csv_settings
 
         _check_setting_names(
@@ -147,7 +149,7 @@ def _bind_csv_settings(job: Job, flags: dict[str, str], app: str, *, may_be_unus
         has_field = isinstance(job, TextJob) and job.records == "lines"
         advice = "name a column with --field" if has_field else 'set records = "csv" in the job'
         raise UsageError(
-            f"{app} reads no CSV, so --{next(iter(flags))} has no effect; "
+            f"{app} reads no columns of CSV, so --{next(iter(flags))} has no effect; "
             f"leave it out, or {advice}."
         )
 

@@ -80,7 +80,7 @@ NAMES = [
     "__init__", "_private", "_a_b", "snake_case", "from_", "_a_b_", "a_b_", "é_a_", "_a_é", "_ a_",
     "_a _", "_x = y_", "_a, b_ = f()", "_f(x, y_)", "f(_a) or b_", "_a[0], b_", "self._a, b_",
     '"_a", "b_"', "_, a_", "_a\n\nb_", "_a\r\n \r\nb_", "_a\fb_", "_a b_c d_", "_a b__",
-    f"_{'word ' * 200}word_",
+    "f(_private, from_)", f"_{'word ' * 200}word_",
 ]  # fmt: skip
 
 

@@ -112,3 +112,13 @@ def test_similar_syntax_of_python_is_accepted(pattern):
 def test_pattern_whose_word_is_unclear_is_refused(pattern, advice):
     with pytest.raises(UsageError, match=advice):
         count(write("a.txt", "a"), word_pattern=pattern)
+
+
+def test_pattern_ignores_case_for_lemmas_unless_it_asks_for_capitals():
+    name, lemmas = write("a.txt", "Went home"), {"went": "go"}
+    assert count(name, word_pattern="[a-z]+", lemmas=lemmas) == {"go": 1, "home": 1}
+    assert count(name, word_pattern="[A-Z][a-z]+", lemmas=lemmas) == {"go": 1}
+
+
+def test_pattern_is_normalized_like_the_text():
+    check("cafe\u0301 caf\xe9", "cafe\u0301", "caf\xe9 caf\xe9")

@@ -102,7 +102,7 @@ def test_settings_that_match_nothing(capsys):
     with pytest.raises(JobFailed, match=r"KeyError: 'city'; .* --csv-delimiter"):
         read(TABLE, job=ByCity, delimiter=";")
     done = command(capsys, "wordcount a.csv --top 1 --csv-quote none")
-    assert (done.code, "reads no CSV, so --csv-quote has no effect" in done.err) == (2, True)
+    assert (done.code, "no columns of CSV, so --csv-quote has no effect" in done.err) == (2, True)
     line = '{"city": "Oslo", "amount": 1}'
     assert read(line, "a.jsonl", ByCity, quote="none") == ([1], "")
 

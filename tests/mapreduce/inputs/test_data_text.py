@@ -93,12 +93,16 @@ def test_file_is_one_document_in_ranges_on_several_workers():
         ("a.log", '{"key": "one\\ntwo"}\n2024 started "job"\n', "one two 2024 started job"),
         (
             "a.log",
-            "\x1b[1;31mERROR\x1b(B\x1b[m \x1b]8;;file:///a\x1b\\b\x1b]8;;\x07\x1b[K",
+            "\x1b[1;31mERROR\x1b(B\x1b[m \x1b]8;;file:///a\x1b\\b\x1b]8;;\x07\x1b[K\x1b7",
             "ERROR b",
         ),
         ("a.json", '{"key": "\\u001b[31mred\\u001b[0m"}', "red"),
         ("a.log", 'Started\n{"key": "one\\ntwo"}\n{"key": "x"}\n', "Started one two x"),
         ("a.py", 'ROW = (\n{"key": value}\n)\n\n', "ROW key value"),
+        ("a.log", 'Started\n\n\n{"key": "one\\ntwo"}\nEnded\n', "Started one two Ended"),
+        ("a.gyp", '{"key": [  # note\n]}\n', "key note"),
+        ("a.geojson", '{"key": "one\\ntwo"}\n', "one two"),
+        ("a.php", "<html><?php echo $sum ?>", "html php echo sum"),
         ("a.js", "var key = 1", "var key 1"),
         ("a.css", "p { color: red }", "p color red"),
         ("a.txt", '["Well," he said.]\n{a poem}\n', "Well he said a poem"),
@@ -107,6 +111,21 @@ def test_file_is_one_document_in_ranges_on_several_workers():
 def test_words_of_a_file(name, text, expected):
     write(f"in/{name}", text)
     assert count("in") == words(expected)
+
+
+@pytest.mark.parametrize(
+    ("text", "delimiter", "expected"),
+    [
+        ("1,5;2,5\n3,5;4,5\n", ";", "1,5 2,5 3,5 4,5"),
+        ("text\nfor 1,000\n", "tab", "text for 1,000"),
+    ],
+)
+def test_comma_that_may_belong_to_a_number_needs_the_delimiter(text, delimiter, expected):
+    with pytest.raises(UsageError, match=r"a\.csv has commas between digits.*--csv-delimiter"):
+        count(write("a.csv", text))
+    assert count("a.csv", csv_delimiter=delimiter) == words(expected)
+    write("b.txt", "word")
+    assert count("a.csv", "b.txt", skip_unreadable=True) == {"word": 1}
 
 
 @pytest.mark.parametrize("rule", ["prose", "marks"])
@@ -165,6 +184,7 @@ def test_json_that_is_damaged_before_any_key_is_refused(text):
         ("id,year\n1,1914\n2,1918\n", "1914"),
         ("Well, then\nof 1,914\n", "1,914"),
         ("1,914\n1,918\n", "1,914"),
+        ("Roses are red,\nin 1,914\n", "1,914"),
     ],
 )
 def test_standard_input_is_csv_if_it_has_a_header_and_regular_rows(text, word):

@@ -55,6 +55,9 @@ def page(*links: str, more: str = "", **headers: str) -> Answer:
     return Answer(text.encode(), 200, {"Content-Type": "text/html", **headers})
 
 
+OWN_PAGE = page("b.log", **{"Last-Modified": "Fri, 01 Jan 2027 00:00:00 GMT"})
+
+
 def serve(web, replies: dict[str, Answer]) -> None:
     """Serve these replies by path, and a line for any other name of a log or a Parquet file."""
 
@@ -107,11 +110,12 @@ def test_query_of_a_pattern_is_sent_with_each_request(jobs, web):
         (page("b.log", "?page=2"), "it has further pages"),
         (page("b.log", more="<link rel=next href=2>"), "it has further pages"),
         (page("/", ETag="1"), "it has no links to files"),
+        (OWN_PAGE, "it is the folder's file index.html"),
         (page("b.log", more="<", **NO_LENGTH), "it has neither a length nor </html>"),
     ],
 )
 def test_page_that_may_hide_files_is_refused(jobs, web, reply, text):
-    serve(web, {"/d/": page("a.log", "s/"), "/d/s/": reply})
+    serve(web, {"/d/": page("a.log", "s/", ETag="1"), "/d/s/": reply, "/d/s/index.html": OWN_PAGE})
     error = jobs.collect(f"{web.url}/d/").error
     assert f"{web.url}/d/s/ may not give all files, since {text}" in error
     found = jobs.collect(f"{web.url}/d/", options=(("input-skip-unreadable", "yes"),))

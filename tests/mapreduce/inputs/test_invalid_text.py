@@ -148,6 +148,41 @@ def test_named_binary_file_is_read_unless_it_is_a_picture():
     assert count(write("b.bin", b"\0\1word\2\0")) == {"word": 1}
 
 
+def test_picture_that_begins_with_its_metadata_is_binary():
+    write("in/a.jpg", b"\xff\xd8\xff\xe0\0\x10JFIF\0\x01" + b"<rdf:li>word</rdf:li>" * 300)
+    write("in/b.txt", "word")
+    assert count("in") == {"word": 1}
+
+
+@pytest.mark.parametrize(
+    "start", [b"AT&TFORM", b"ITSF", b"\xffWPC", b"!BDN", bytes(60) + b"BOOKMOBI"]
+)
+def test_document_in_a_binary_format_is_not_skipped_like_a_picture(start):
+    write("in/a", start + PICTURE * 9)
+    write("in/b.txt", "word")
+    with pytest.raises(UsageError, match=r"in/a is .*not a text file"):
+        count("in")
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        "one\r\n".encode("utf-16") + b"two words\n",
+        b"one\nwords\n" + "secret.env\r\n".encode("utf-16-le"),
+    ],
+)
+def test_utf_16_beside_lines_of_unix_is_refused(data):
+    with pytest.raises(UsageError, match="UTF-16 in one part"):
+        count(write("a.txt", data))
+
+
+@pytest.mark.parametrize("option", ["stop_words", "lemmas"])
+def test_list_of_words_in_iso_2022_is_refused(option):
+    write("list", "a b\nカメラ テレビ\n".encode("iso-2022-jp"))
+    with pytest.raises(UsageError, match="list: line 2 is not UTF-8"):
+        count(write("a.txt", "word"), **{option: "list"})
+
+
 def test_log_with_a_few_control_characters_is_text():
     write("in/a.log", b"word\0\0\x07\x08\n" + b"word\n" * 99)
     assert count("in") == {"word": 100}
@@ -159,7 +194,7 @@ def test_utf_8_with_a_stray_byte_is_not_decoded_as_the_named_encoding(name):
         "café ".encode() * 8 + (FILLER if name == "large.txt" else b"") + b"\xa9 " + "café".encode()
     )
     write(name, gzip.compress(data) if name == "a.gz" else data)
-    with pytest.raises(UsageError, match=r"is not UTF-8 .*--replace-invalid"):
+    with pytest.raises(UsageError, match=r"is not UTF-8 .*; the text before it is, so replace"):
         count(name, encoding="cp1252")
     assert count(name, encoding="cp1252", replace_invalid=True)["café"] == 9
 

@@ -161,7 +161,8 @@ def test_coordinator_keeps_a_bounded_number_of_names(monkeypatch):
     assert sum(note.amount for note in state.notes()) == 9
 
 
-def test_scripts_of_a_saved_page_are_left_out_and_other_scripts_are_read():
+@pytest.mark.parametrize("pack", [None, zipped, tarred])
+def test_scripts_of_a_saved_page_are_left_out_and_other_scripts_are_read(pack):
     clutter = {
         "a_files/lib.js.download": "var a",
         "a_files/load.php": "(function(){return})()",
@@ -169,7 +170,11 @@ def test_scripts_of_a_saved_page_are_left_out_and_other_scripts_are_read():
         "a_files/lib.min.js": "var a",
     }
     read = {"a.html": "a", "a_files/notes": "a function of {a}", "c.js": "c", "t_files/d.js": "d"}
-    summary, texts = extract(clutter | read)
+    files = {name: text.encode() for name, text in (clutter | read).items()}
+    files["a_files/lib.min.js"] += b" \xa9"
+    summary, texts = extract(
+        {"a.tgz" if pack is tarred else "a.zip": pack(files)} if pack else files
+    )
     assert sorted(texts.values()) == sorted(read.values())
     assert set(reasons_of(summary.notes)) == {Path(name).name for name in clutter}
 

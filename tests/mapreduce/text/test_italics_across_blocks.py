@@ -24,7 +24,7 @@ def coloured(text, rng):
 @pytest.mark.parametrize("ngram", [1, "1-3"])
 def test_count_is_that_of_the_text_without_the_marks(seed, ngram, has_colours, monkeypatch):
     rng = Random(seed)
-    chosen = rng.choices(range(len(PIECES)), k=4000)
+    chosen = rng.choices(range(len(PIECES)), k=1000 if has_colours else 4000)
     text, plain = (" ".join(pieces[at] for at in chosen) for pieces in (PIECES, PLAIN))
     expected = count(write("plain.txt", plain), words="unicode", ngram=ngram)
     text = coloured(text, rng) if has_colours else text

@@ -247,6 +247,7 @@ class ZipArchive:
                 self._beat()
                 step(list(batch))
         names.skip_outputs()
+        names.find_saved_pages()
         links = [(SYMBOLIC_LINK, name, self._target(one)) for name, one in self._links.items()]
         if any(names.may_reveal(*link) for link in links):
             from engine.mapreduce.inputs.decoding.member_plan import plan_members

@@ -6,10 +6,8 @@ from engine.kernels.lines import is_utf8
 from engine.mapreduce.inputs.colour_codes import ESCAPE
 from engine.mapreduce.inputs.file_types import UnreadableFile, is_binary
 from engine.mapreduce.store_url import is_store_url
+from engine.text_decoding import ISO_2022
 
-_ISO_2022 = rb"\x1b\$(?:[@AB][!-~]|[()][A-H])"
-"""Matches an escape sequence with which ISO-2022 begins Japanese, Korean or Chinese. Such a text is
-valid UTF-8 too."""
 _SHOWN_BYTES = 20
 _PROOF_BYTES = 16
 
@@ -28,7 +26,7 @@ def first_invalid(text: bytes, *, is_whole: bool = True) -> int:
         return -1
     import re
 
-    return found.start() if (found := re.search(_ISO_2022, text)) else -1
+    return found.start() if (found := re.search(ISO_2022, text)) else -1
 
 
 def beyond_ascii(text: bytes) -> bytes:
@@ -42,9 +40,11 @@ def proves_utf8(start: bytes) -> bool:
     return len(beyond_ascii(start)) >= _PROOF_BYTES
 
 
-def invalid_text(path: str, place: str, encoding: str, text: bytes, at: int) -> UnreadableFile:
+def invalid_text(
+    path: str, place: str, encoding: str, text: bytes, at: int, *, has_option: bool = False
+) -> UnreadableFile:
     """Return the error for the invalid byte `text[at]`, which is at `place` of a document. The text
-    was converted to UTF-8 from `encoding`."""
+    was converted to UTF-8 from `encoding`. `has_option` says that `--encoding` was given."""
     name, example = encoding.upper(), "cp1252"
     if text[at] == ESCAPE:
         example = "iso-2022-kr" if text.startswith(b"\x1b$)C", at) else "iso-2022-jp"
@@ -56,7 +56,7 @@ def invalid_text(path: str, place: str, encoding: str, text: bytes, at: int) -> 
         advice = f"it is a binary file, so {leave_out}"
     elif encoding != "utf-8":
         advice = f"check --encoding, or {replace}"
-    elif text[at] != ESCAPE and proves_utf8(text[:at]):
+    elif text[at] != ESCAPE and (has_option or proves_utf8(text[:at])):
         advice = f"the text before it is, so {replace}"
     near = text[max(0, at - _SHOWN_BYTES) : at + _SHOWN_BYTES].decode("utf-8", "replace").strip()
     message = f"{path}: {place} is not {name} (near {near!r}); {advice}."

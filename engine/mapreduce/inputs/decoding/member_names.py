@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
+from engine.mapreduce.inputs.file_types import PAGE_FOLDERS, pages_of
 from engine.mapreduce.inputs.folder_rules import check_member, unfinished_spark_output
 from engine.mapreduce.inputs.folder_signs import SIGNS, FolderSigns
 from engine.mapreduce.inputs.input_files import (
@@ -65,6 +66,9 @@ class MemberNames:
         self._signs, self._has_others = FolderSigns(), False
         """`_has_others` is True if the job reads a member that is not the output of a job."""
         self._outputs: set[str] = set()
+        self._page_folders: set[str] = set()
+        self.saved_pages: set[str] = set()
+        """The folders that a browser has saved beside a page, once `find_saved_pages` has run."""
 
     def wanted(self, written: str) -> str:
         """Return the normalized name of a member if the job reads it, or "" if it is hidden, a
@@ -94,8 +98,12 @@ class MemberNames:
     # --- special folders ---
 
     def learn(self, names: list[str], kind: str = FILE) -> None:
-        """Look for Maildirs and the outputs of jobs in the names of some entries of one kind."""
-        if any(map("/".join(["", *names, ""]).__contains__, SIGNS)):
+        """Look for special folders in the names of some entries of one kind."""
+        text = "/".join(["", *names, ""])
+        if any(map(text.__contains__, PAGE_FOLDERS)):
+            folders = (normal_name(name).rpartition("/")[0] for name in names)
+            self._page_folders.update(one for one in folders if one.endswith(PAGE_FOLDERS))
+        if any(map(text.__contains__, SIGNS)):
             for name in names:
                 self._signs.add(normal_name(name) + ("/" if kind == OTHER else ""))
         if not self._has_others and kind == FILE:
@@ -112,6 +120,13 @@ class MemberNames:
         found = self._signs.outputs() if self._has_others else ()
         self._outputs |= {one for one in found if not is_partition(one) and self._is_entered(one)}
         return bool(self._outputs)
+
+    def find_saved_pages(self, exists: Callable[[str], bool] | None = None) -> bool:
+        """Set `saved_pages`, and return whether there are any. All names must have been passed to
+        `add`, or else to `learn` if `exists` tells whether the archive has a file."""
+        exists = exists or (lambda name: (code := hash(name)) in self._hashes[code & 255])
+        self.saved_pages = {one for one in self._page_folders if any(map(exists, pages_of(one)))}
+        return bool(self.saved_pages)
 
     def _is_entered(self, folder: str) -> bool:
         return not folder or self.folder_state(folder.rstrip("/")) is not None

@@ -5,8 +5,8 @@ if any of its names is selected, including names that lead through links. Links 
 out of the archive. The names are kept in SQLite, so that millions of them need little memory.
 
 Most tar archives need no such plan, and are read in one pass with 8 bytes of memory for each
-member. If that pass finds a replaced member, a link that matters, a Maildir or an output to skip,
-the job starts over. It then reads all names into the scratch folder before it reads the files.
+member. If that pass finds a replaced member, a link that matters, or a special folder such as a
+Maildir, the job starts over. It then reads all names into the scratch folder before the files.
 """
 
 from __future__ import annotations
@@ -64,6 +64,7 @@ def plan_members(
                 plan.add(number, *entry)
                 names.learn([entry[1]], entry[0])
             names.skip_outputs()
+            names.find_saved_pages(plan.has)
             yield plan.choose()
     except sqlite3.OperationalError as error:
         raise JobFailed(
@@ -95,6 +96,10 @@ class MemberPlan:
             self._run(copy, (key, _bytes(normal_name(target))))
         else:
             self._run("DELETE FROM tree WHERE name = ?", (key,))
+
+    def has(self, name: str) -> bool:
+        """Return whether the modeled tree has a file or link of this name."""
+        return bool(self._run("SELECT 1 FROM tree WHERE name = ?", (_bytes(name),)).fetchone())
 
     def choose(self) -> Iterator[tuple[int, str]]:
         """Yield (number of the entry, name) for each file that the job must read, in the order of

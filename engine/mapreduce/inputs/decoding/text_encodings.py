@@ -104,8 +104,11 @@ def check_not_mixed(path: str, head: bytes, tail: bytes, encoding: str) -> None:
     to files that PowerShell has written.
     """
     if encoding.startswith("utf-16"):
-        # The end of an ASCII line cannot be in UTF-16 text: U+0A0D is not a character.
-        is_mixed = re.search(rb"[ -~]{4}\r\n", tail) is not None
+        # The end of an ASCII line cannot be in UTF-16 text: U+0A0D is not a character. A bare
+        # line feed can, except as the last byte of little-endian text.
+        is_little = head.startswith(codecs.BOM_UTF16_LE) or encoding.endswith("le")
+        has_ascii_end = re.search(rb"[ -~]{4}(\r\n|\n+\Z)" if is_little else rb"[ -~]{4}\r\n", tail)
+        is_mixed = bool(has_ascii_end or re.match(rb"[\t\r\n -~]*[ -~]{4}\r?\n", head))
     else:
         lines = head.partition(b"\0")[0].rpartition(b"\n")[0]
         is_mixed = _UTF16_LINE_END in head + tail and is_text(lines, "latin-1")

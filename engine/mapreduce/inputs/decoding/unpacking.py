@@ -7,7 +7,7 @@ other archive is treated as a folder.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from io import BytesIO
@@ -54,8 +54,8 @@ _TAR_RECORD_BYTES = 10240
 """A tar archive may be padded with arbitrary data up to a multiple of this size. More data after
 its end is refused."""
 
-_Members = list[tuple[str, Callable[[], Source]]]
-"""The name of each file of a zip archive, and the function that opens it."""
+_Members = tuple["MemberNames", Sequence[tuple[str, Callable[[], Source]]]]
+"""The names of a zip archive, and for each file to read its name and a function that opens it."""
 
 
 class OpenInput(Record):
@@ -80,6 +80,8 @@ class OpenInput(Record):
     inner_path: str = ""
     """Path of the file after all layers of compression are removed, such as `a.zip/page.html` for a
     zip file with one member. Its suffix shows the real type of the file."""
+    has_page: bool = False
+    """True for an archive's member in a folder that a browser has saved beside a web page."""
 
 
 def open_data(path: str, data: bytes) -> OpenInput:
@@ -101,9 +103,9 @@ class Unpacker:
     * `threads`: the threads that decode bzip2 and xz.
 
     A tar archive is read in one pass. That gives the wrong files if an entry replaces an earlier
-    one, if a file is selected only under the name of a link, or if the archive has a Maildir or the
-    output of a job among other files. In these cases IrregularArchive is raised, and the job starts
-    over with `Selection.has_two_passes`.
+    one, if a file is selected only under the name of a link, or if the archive has a Maildir, a
+    saved web page, or the output of a job among other files. In these cases IrregularArchive is
+    raised, and the job starts over with `Selection.has_two_passes`.
     """
 
     def __init__(
@@ -203,7 +205,8 @@ class Unpacker:
                     files, names = archive.choose(self._paths, self._scratch)
                 on_zip(names)
                 if not only:
-                    return found, name, [(one, partial(archive.open, data)) for one, data in files]
+                    members = [(one, partial(archive.open, data)) for one, data in files]
+                    return found, name, (names, members)
                 ((inside, data),) = only
                 self.member, name = f"{member}/{inside}".lstrip("/"), f"{path}/{inside}"
                 source = archive.open(data)
@@ -238,7 +241,7 @@ class Unpacker:
         return MemberNames(archive.path, self._paths)
 
     def _unpack_member(
-        self, archive: OpenInput, name: str, source: Source, depth: int
+        self, archive: OpenInput, names: MemberNames, name: str, source: Source, depth: int
     ) -> Iterator[OpenInput]:
         path = f"{archive.path}/{name}"
         self.member = member = f"{archive.member}/{name}" if archive.member else name
@@ -250,7 +253,8 @@ class Unpacker:
 
                     raise spreadsheet_output(path.rpartition("/")[0])
                 return
-            found = tuple.__new__(OpenInput, (path, member, source, None, b"", 0, "", ""))
+            has_page = name.rpartition("/")[0] in names.saved_pages
+            found = tuple.__new__(OpenInput, (path, member, source, None, b"", 0, "", "", has_page))
             if is_plain_file(path, head):
                 self._has_selected = True
                 yield found
@@ -270,8 +274,9 @@ class Unpacker:
 
     def _unpack_zip(self, found: OpenInput, members: _Members, depth: int) -> Iterator[OpenInput]:
         _check_depth(found.path, depth)
-        for name, open_member in members:
-            yield from self._unpack_member(found, name, open_member(), depth)
+        names, files = members
+        for name, open_member in files:
+            yield from self._unpack_member(found, names, name, open_member(), depth)
 
     def unpack_bundle(self, bundle: OpenInput) -> Iterator[OpenInput]:
         """Yield the files in a bundle: a raw part of a tar archive with several small members, as
@@ -284,7 +289,7 @@ class Unpacker:
         for kind, written, _, start, size, _ in whole_entries(data, len(data)):
             if kind == FILE and (name := names.wanted(written)):
                 member = Source(data[start : start + size])
-                yield from self._unpack_member(bundle, name, member, depth)
+                yield from self._unpack_member(bundle, names, name, member, depth)
 
     def _unpack_tar(
         self, packed: OpenInput, tar: OpenInput, depth: int, stack: ExitStack
@@ -318,7 +323,7 @@ class Unpacker:
                     name, planned = planned[1], next(plan, None)
                 if name:
                     has_wanted = True
-                    yield from self._unpack_member(tar, name, data, depth)
+                    yield from self._unpack_member(tar, names, name, data, depth)
                     if plan is None and self._has_selected:
                         archive.bundle_bytes = self._bundle_bytes
         except DamagedInput, UnreadableFile:
@@ -357,6 +362,8 @@ class Unpacker:
                 raise _irregular(names.archive, "members that replace earlier ones")
             if names.skip_outputs():
                 raise _irregular(names.archive, "the output of a job among other files")
+            if self._keeps_documents and names.find_saved_pages():
+                raise _irregular(names.archive, "a saved web page")
         self._check_names(names)
 
     def _plan(
@@ -410,14 +417,14 @@ class Unpacker:
         return copy
 
 
-def has_replaced_members(path: str) -> bool:
-    """Return whether a local file is or contains a tar archive in which a later member has the same
-    name as an earlier one."""
+def needs_two_passes(path: str) -> bool:
+    """Return whether a local file is or contains a tar archive that one pass may misread, as when a
+    later member has the same name as an earlier one."""
     nothing = Selection(include=("\0",), roots=(path,))
     with suppress(DamagedInput, UsageError, OSError), open(path, "rb") as file:
         try:
             found = _reopened(OpenInput(path, "", Source()), file)
-            deque(Unpacker(None, type(None), 0, nothing).unpack(found), 0)
+            deque(Unpacker(None, type(None), 0, nothing, keeps_documents=True).unpack(found), 0)
         except IrregularArchive:
             return True
     return False

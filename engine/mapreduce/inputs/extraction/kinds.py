@@ -170,7 +170,6 @@ other first byte, the patterns in `_BY_CONTENT` are not tried."""
 _CODE = rb"\bfunction\b ?\w* ?\(|\{\s*[\w-]++ ?:"
 """Pattern that recognizes a script or a style sheet: it matches a JavaScript function, or the
 beginning of a CSS rule."""
-_PAGE_FOLDERS = ("_files", "_fichiers", "-Dateien")
 _STRING = rb'"(?:[^"\\\n]|\\.)*+"'
 _JSON = rb'(?:\xef\xbb\xbf)?(?:[\[\s]*+\{\s*%b\s*:|\s*\[[\[\s]*+%b\s*(?:,\s*"|\]\s*$))' % (
     _STRING,
@@ -232,11 +231,12 @@ def kind_by_name(name: str) -> str:
     return _BY_SUFFIX.get(format_suffix(name), "")
 
 
-def kind_of(name: str, head: bytes) -> str:
+def kind_of(name: str, head: bytes, has_page: bool = False) -> str:
     """Return the kind of document, such as "PDF", of a decompressed file that begins with `head`.
 
     The result is a key of `KINDS` if the file's text can be extracted, and one of `WITHOUT_TEXT` if
     it has no text, like a binary file. It is "" for any other file, such as plain text.
+    `has_page` is that of `OpenInput`.
     """
     if not head:
         return ""
@@ -263,11 +263,13 @@ def kind_of(name: str, head: bytes) -> str:
         and (found := _content_pattern().match(head, 0, HEAD_BYTES))
     ):
         kind = _BY_CONTENT[(found.lastindex or 0) - 1][0]
+        if kind in (HTML, XML) and not named and b"<?php" in head[:HEAD_BYTES]:
+            return ""
         has_raw_html = named == MARKDOWN and kind in (HTML, XML, ASSET, LATEX)
         return named if has_raw_html or (kind, named) in ((XML, HTML), (WARC, WET)) else kind
     if is_txt:
         return ""
-    if not named and _is_saved_asset(name, head):
+    if not named and _is_saved_asset(name, head, has_page):
         return ASSET
     if not named:
         return kind if (kind := mail_kind(head)) and format_suffix(name) != ".txt" else ""
@@ -278,14 +280,13 @@ def kind_of(name: str, head: bytes) -> str:
     return PDF if named == PDF and b"%PDF-" in head[:1024] else ""
 
 
-def _is_saved_asset(name: str, head: bytes) -> bool:
+def _is_saved_asset(name: str, head: bytes, has_page: bool) -> bool:
     """Return whether a file is a script or style in the folder, such as `Page_files`, that a
     browser has saved beside a page. Examples are `lib.js.download` and `load.php`."""
     folder, _, base = name.rpartition("/")
-    if not folder.endswith(_PAGE_FOLDERS):
+    if not folder.endswith(file_types.PAGE_FOLDERS):
         return False
-    page = next(folder.removesuffix(end) for end in _PAGE_FOLDERS if folder.endswith(end))
-    if os.path.isdir(folder) and not any(os.path.exists(page + end) for end in (".htm", ".html")):
+    if not has_page and not any(map(os.path.exists, file_types.pages_of(folder))):
         return False
     if not {"js", "mjs", "css"}.isdisjoint(base.split(".")[1:]):
         return True
@@ -298,18 +299,27 @@ def data_kind(name: str, head: bytes) -> str:
     suffix = "" if name.endswith(".txt") else format_suffix(name)
     if suffix in (".csv", ".tsv"):
         return CSV_TEXT
-    is_json = suffix in (".json", ".jsonl", ".ndjson")
-    if is_json or (head[:1] in b"{[\xef \t\r\n" and re.match(_JSON, head[:HEAD_BYTES])):
+    if suffix in (".json", ".jsonl", ".ndjson"):
         return JSON_TEXT
     start = head[:HEAD_BYTES]
-    if b"{" in start and 2 * start.count(b'\n{"') > start.count(b"\n"):
-        return JSON_TEXT  # a log of JSON lines below a banner
+    is_json = start[:1] in b"{[\xef \t\r\n" and re.match(_JSON, start)
+    if is_json or (b'\n{"' in start and _has_json_lines(suffix, start)):
+        from engine.kernels.data_text import json_strings
+
+        whole_lines = start.rpartition(b"\n")[0]
+        is_code = suffix not in ("", ".txt", ".log") and json_strings(whole_lines)[1] >= 0
+        return "" if is_code else JSON_TEXT
     if name == STDIN:  # it has no suffix that could tell
         from engine.mapreduce.inputs.records.csv_detection import is_regular_table
 
         if is_regular_table(start.decode("utf-8-sig", "replace").rpartition("\n")[0]):
             return CSV_TEXT
     return ""
+
+
+def _has_json_lines(suffix: str, start: bytes) -> bool:
+    """Return whether a text that has a line of JSON is a log of such lines, among plain ones."""
+    return suffix == ".log" or 2 * start.count(b'\n{"') > start.count(b"\n")
 
 
 def listed_kinds(inputs: Iterable[InputFile]) -> Iterator[tuple[str, str]]:

@@ -62,7 +62,8 @@ def is_regular_table(sample: str) -> bool:
     rows = _filled(sample_rows(sample, dialect))
     if len(rows) < 2 or len(rows[0]) < 2 or len(set(map(len, rows))) > 1:
         return False
-    return _are_names(rows[0]) and not any(name.startswith(" ") for name in rows[0])
+    is_prose = any(name[:1] in ("", " ") for name in rows[0][1:])
+    return _are_names(rows[0]) and not is_prose
 
 
 # --- quoting -------------------------------------------------------------------------------------

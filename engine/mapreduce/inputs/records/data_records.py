@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 
 from engine.kernels.data_text import csv_cells, json_comma, json_strings
 from engine.mapreduce.document_names import PARTLY_READ
@@ -87,13 +88,21 @@ class CsvTextReader(DataReader):
         """Return the dialect of a file."""
         head = source.peek(_SAMPLE_BYTES)
         declared = _separator_line.match(head)
-        marks = declared[1].decode() if declared else DELIMITERS
+        given = self.reading.csv.delimiter if self.reading.csv else ""
+        marks = given or (declared[1].decode() if declared else DELIMITERS)
         candidates = [Dialect(mark, spaces=True) for mark in marks]
         sample = head.decode("utf-8-sig", "replace").strip("\r\n")
         sample = sample.rpartition("\n")[0] or sample if len(head) == _SAMPLE_BYTES else sample
         dialect = choose_dialect(sample, candidates, format_suffix(path))
         if table := find_table(sample, candidates, sample_rows(sample, dialect)):
             dialect = table.dialect
+        elif len(marks) > 1 and dialect.delimiter == "," and _may_divide_numbers(sample, dialect):
+            raise UnreadableFile(
+                f"{path} has commas between digits that may be no delimiters; name its delimiter, "
+                "as in --csv-delimiter ';', or read one column with --csv-delimiter tab.",
+                "its delimiter is in doubt",
+                name=path,
+            )
         is_unquoted = dialect.delimiter == "\t" and lacks_quoting(sample)
         return dialect._replace(quote="") if is_unquoted else dialect
 
@@ -121,3 +130,14 @@ class CsvTextReader(DataReader):
         if not block.offset and (declared := _separator_line.match(data)):
             data = data[declared.end() :]
         return csv_cells(data, ord(dialect.delimiter), bool(dialect.quote))
+
+
+def _may_divide_numbers(sample: str, commas: Dialect) -> bool:
+    """Return whether a sample has commas between digits, although it may have only one column, or
+    semicolons between its columns."""
+    rows = list(filter(None, sample_rows(sample, commas)))
+    pairs = (pair for row in rows for pair in pairwise(row))
+    if not any(left[-1:].isdigit() and right[:1].isdigit() for left, right in pairs):
+        return False
+    widths = {len(row) for row in sample_rows(sample, commas._replace(delimiter=";")) if row}
+    return len(rows[0]) == 1 or (len(widths) == 1 and widths != {1})

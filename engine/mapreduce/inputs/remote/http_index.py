@@ -11,7 +11,7 @@ from urllib.parse import urljoin, urlsplit
 from engine.bounded_input import over_limit
 from engine.errors import NotFoundError, UsageError
 from engine.mapreduce.inputs.input_files import public_name
-from engine.mapreduce.inputs.remote.http_replies import Reply
+from engine.mapreduce.inputs.remote.http_replies import Reply, http_info
 from engine.mapreduce.inputs.remote.url_names import decode_names
 from engine.record import Record
 
@@ -94,8 +94,18 @@ def read_index(url: str) -> IndexPage:
         doubt = "it has further pages"
     elif not plain and not with_query and (reply.info["ETag"] or is_moved):
         doubt = "it has no links to files, and seems to be a page of its own"
+    elif (reply.info["ETag"] or reply.info["Last-Modified"]) and _is_index_file(final, size):
+        doubt = "it is the folder's file index.html, and no listing by the server"
     with_query = [path for path in with_query if decode_names(path) not in plain]
     return IndexPage(final, list(plain.values()), with_query, doubt)
+
+
+def _is_index_file(url: str, size: int) -> bool:
+    """Return whether the folder at a URL has a file index.html of `size` bytes."""
+    folder, mark, query = url.partition("?")
+    with suppress(NotFoundError):
+        return http_info(f"{folder.rstrip('/')}/index.html{mark}{query}")["size"] in (size, None)
+    return False
 
 
 def _segments(url: str) -> list[str]:
