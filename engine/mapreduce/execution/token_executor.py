@@ -83,6 +83,7 @@ class TokenExecutor(CountExecutor):
         super().__init__(config, job, page)
         self._finder = make_finder(job, self.documents.reading.word_rule, config.isa, config.memory)
         self._finder.note_skipped = self.documents.reading.note_skipped
+        self.documents.texts.defers_check = not self.documents.reading.field
         self._stop_words = [word.encode() for word in self._finder.stop_words]
         self._by = text_option(job, "by")
         self._packs = self._by == "document" and not self.documents.reading.field
@@ -166,7 +167,10 @@ class TokenExecutor(CountExecutor):
             raise word_too_long(finder.path, block.offset) from error
 
     def _read_text(self, task: Map, block: Block) -> None:
-        path = block.document.path
+        path, text = block.document.path, block.data[block.context :]
+        tokens = self._finder.tokens(text)
+        if self._finder.tokenizer.malformed and not self.documents.reading.field:
+            self.documents.texts.check(block.document, text, block.offset)
         if not block.offset or path != self._path:
             self._end_document()
             self._path, self._group = path, self._group_of(task, block)
@@ -174,7 +178,7 @@ class TokenExecutor(CountExecutor):
                 self._target = self._parts
         if not self._held:
             self._context = self._finder.replaced_context(block.data[: block.context])
-        self._held.append(self._finder.tokens(block.data[block.context :]))
+        self._held.append(tokens)
         if self._target is None and sum(map(len, self._held)) > HELD_BYTES_MAX:
             self._target = self._parts if self._by else self._whole
         if self._target is not None:

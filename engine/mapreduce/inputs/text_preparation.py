@@ -33,6 +33,9 @@ class TextPreparation:
     def __init__(self, reading: Reading, reader: Callable[[str], RecordReader]) -> None:
         self._reading, self._reader = reading, reader
         self._replaces = reading.selection.replaces_invalid
+        self.defers_check = False
+        """Set by an executor that notices invalid UTF-8 in plain blocks itself, and then calls
+        `check`. That saves a pass over the text."""
         self.data_kind: Callable[[str, bytes], str] | None = None
         """Tells JSON and CSV by name and first bytes, if the job reads them without syntax."""
         if reading.drops_syntax:
@@ -55,7 +58,7 @@ class TextPreparation:
         if FORMATS[document.format].content != TEXT:
             return block
         is_data = document.kind in DATA_TEXTS
-        if not is_data and ESCAPE not in block.data and is_utf8(block.data):
+        if not is_data and ESCAPE not in block.data and (self.defers_check or is_utf8(block.data)):
             return block
         self.check(document, block.data[block.context :], block.offset)
         if is_data:

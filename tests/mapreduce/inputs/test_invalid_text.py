@@ -18,6 +18,8 @@ JOBS = [
     ("wordcount", {}),
     ("wordcount", {"ngram": 2}),
     ("wordcount", {"words": "prose"}),
+    ("wordcount", {"lower": True}),
+    ("wordcount", {"lower": True, "word_pattern": "[A-Z]|x"}),
     ("index", {}),
     ("index", {"lower": True}),
     ("grep", {"pattern": "nothing"}),

@@ -176,6 +176,7 @@ _JSON = rb'(?:\xef\xbb\xbf)?(?:[\[\s]*+\{\s*%b\s*:|\s*\[[\[\s]*+%b\s*(?:,\s*"|\]
     _STRING,
 )
 """Pattern for the beginning of a JSON object, or of an array of objects or strings."""
+_JSON_STARTS = b"{[\xef \t\r\n"
 _PROLOG = rb"(?:\s|<\?.*?\?>|<!--.*?-->)*+"
 _BY_CONTENT = (
     (PDF, rb"%PDF-"),
@@ -296,13 +297,16 @@ def _is_saved_asset(name: str, head: bytes, has_page: bool) -> bool:
 
 def data_kind(name: str, head: bytes) -> str:
     """Return `JSON_TEXT` or `CSV_TEXT` for such a file, whose text begins with `head`, or ""."""
-    suffix = "" if name.endswith(".txt") else format_suffix(name)
+    is_txt = name.endswith(".txt")
+    if is_txt and head[:1] not in _JSON_STARTS and ord("{") not in head:
+        return ""
+    suffix = "" if is_txt else format_suffix(name)
     if suffix in (".csv", ".tsv"):
         return CSV_TEXT
     if suffix in (".json", ".jsonl", ".ndjson"):
         return JSON_TEXT
     start = head[:HEAD_BYTES]
-    is_json = start[:1] in b"{[\xef \t\r\n" and re.match(_JSON, start)
+    is_json = start[:1] in _JSON_STARTS and re.match(_JSON, start)
     if is_json or (b'\n{"' in start and _has_json_lines(suffix, start)):
         from engine.kernels.data_text import json_strings
 
