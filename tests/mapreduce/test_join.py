@@ -138,6 +138,8 @@ def test_left_folder_may_be_a_url(left_input, web):
     }
 
     def answer(request):
+        if request.target not in pages:
+            return Answer(status=404)
         kind = "text/html" if request.target.endswith("/") else "text/plain"
         return Answer(pages[request.target], headers={"Content-Type": kind, "ETag": '"1"'})
 
