@@ -206,7 +206,8 @@ def test_ordinary_user_runs_the_three_uses(built: Built, installer: str, source:
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:
         user = ordinary_user(home := Path(folder))
         if installer == "pip":
-            venv.create(home, symlinks=True)
+            # The user may be unable to follow the link through which this environment was made.
+            assert run([python, "-m", "venv", "--without-pip", home]).code == 0
             command = [sys.executable, "-m", "pip", "--python", home / "bin/python", "install"]
         else:
             command = [import_or_skip("uv", "test-extras").find_uv_bin(), "tool", "install"]
