@@ -7,9 +7,10 @@ def json_strings(data: bytes) -> tuple[bytes, int]:
     """Return the decoded strings of some lines of JSON, without the keys, and the offset of the
     first damage, or -1.
 
-    Each line is read alone, so that it may be any part of an indented value. A comment, and a line
-    that is no JSON, are copied as they stand. A line is damaged if it stops being JSON within a
-    string, after a key, or after beginning with a brace. It gives only the strings before that.
+    Each line is read alone, so that it may be any part of an indented value, but `data` must not
+    end between a key and its colon. A comment, and a line that is no JSON, are copied as they
+    stand. A line is damaged if it stops being JSON within a string, after a key, or after beginning
+    with a brace. It gives only the strings before that.
     """
 
 def json_comma(data: bytes, least: int) -> int:

@@ -197,17 +197,17 @@ def _run_exactly(request: Request, run_once: Callable[[Request, bool], Summary])
         if request.listen is not None:  # the workers that had joined have exited
             raise JobFailed(str(error)) from error
     except (JobFailed, UsageError) as error:
-        if request.listen is not None or not _may_be_replaced(request, str(error)):
+        if request.listen is not None or not _may_be_misread(request, str(error)):
             raise
     selection = selection_for(request)._replace(has_two_passes=True)
     return run_once(request._replace(selection=selection), False)
 
 
-def _may_be_replaced(request: Request, error: str) -> bool:
-    """Return whether an error names a tar archive in which `tar --update` has replaced a member.
+def _may_be_misread(request: Request, error: str) -> bool:
+    """Return whether an error names a tar archive that needs two passes.
 
-    The job may then have failed on the outdated member before it reached the newer one, and should
-    start over with two passes.
+    The job may then have failed on a member that it should not read, such as one that `tar
+    --update` has replaced, and should start over.
     """
     selection = selection_for(request)
     if selection.has_two_passes or (".tar" not in error and ".tgz/" not in error):

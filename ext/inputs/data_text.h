@@ -25,7 +25,9 @@ static inline const uint8_t *json_line_strings(const uint8_t *at, const uint8_t 
         size_t size;
         if (*at == '"') {
             if (!(next = json_string(at + 1, end, *out, &size))) break;
-            if (json_peek(json_skip_spaces(next, end), end) == ':')
+            const uint8_t *after = next;
+            while (after < end && *after <= ' ') after++;
+            if (json_peek(after, end) == ':')
                 *has_key = 1;
             else
                 *out = data_text_break(*out + size);

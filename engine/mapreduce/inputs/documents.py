@@ -370,7 +370,7 @@ class DocumentReader:
     ) -> Iterable[Block]:
         shown = f"{archive[2] or archive[1]}/{found.member}" if self.several else ""
         names = (found.path, found.member, shown)
-        if not found.has_page and (block := self.as_block(names, found.source.whole(), size)):
+        if block := self.as_block(names, found.source.whole(), size):
             return [block]
         return self._read_document(found, names, found.member, None, size, notes)
 
@@ -389,7 +389,7 @@ class DocumentReader:
             return None
         if _is_pairs(names[0], data) or (b"\n" not in data and b"\r" in data):
             return None
-        if self._kind_of and self._kind_of(names[0], data):
+        if self._kind_of and self._kind_of(names[0], data, True):  # also if it may have a page
             return None
         if self.texts.data_kind and self.texts.data_kind(names[0], data):
             return None
@@ -416,6 +416,8 @@ class DocumentReader:
             kind = ""
             if self._kind_of:
                 kind = found.kind or self._kind_of(path, head, found.has_page)
+                if not kind and is_url(path) and not found.member:
+                    self._check_not_of_saved_page(path, head)
             if kind in ("", BINARY_FILE) and self._is_left_out_as_binary(found, path, head):
                 notes += _binary_notes(found.path)
                 return
@@ -442,6 +444,15 @@ class DocumentReader:
             yield from self._read_file(reader, document, found, size)
         else:
             yield from reader.read_stream(document, source, size)
+
+    def _check_not_of_saved_page(self, url: str, head: bytes) -> None:
+        """Refuse a remote file that would be skipped if a web page lay beside its folder. A worker
+        cannot list that place."""
+        if self._kind_of and self._kind_of(url, head, True) and not self._is_named(url):
+            raise UnreadableFile(
+                f"{url} may be a script that a browser has saved with a page; name it to count it",
+                "perhaps part of a saved page",
+            )
 
     def _is_left_out_as_binary(self, found: OpenInput, path: str, head: bytes) -> bool:
         """Return whether a file is skipped because it has no text. A file that the user has named

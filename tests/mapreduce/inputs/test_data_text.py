@@ -52,6 +52,9 @@ FORMS = {
     "indented": lambda some: json.dumps(
         [{"key": one} for one in some], indent=1, ensure_ascii=False
     ),
+    "colons.json": lambda some: json.dumps(
+        [{"key": one} for one in some], indent=0, separators=(",", "\n\n: ")
+    ),
     "a.csv": as_csv,
     "semicolons.CSV": lambda some: as_csv(some, delimiter=";"),
     "declared.csv": lambda some: "\ufeffsep=|\r\n" + as_csv(some, delimiter="|"),
@@ -103,6 +106,7 @@ def test_file_is_one_document_in_ranges_on_several_workers():
         ("a.gyp", '{"key": [  # note\n]}\n', "key note"),
         ("a.geojson", '{"key": "one\\ntwo"}\n', "one two"),
         ("a.php", "<html><?php echo $sum ?>", "html php echo sum"),
+        ("a.txt", "<html> is a tag, <title> another", "html is a tag title another"),
         ("a.js", "var key = 1", "var key 1"),
         ("a.css", "p { color: red }", "p color red"),
         ("a.txt", '["Well," he said.]\n{a poem}\n', "Well he said a poem"),
@@ -171,7 +175,9 @@ def test_damaged_json_is_refused_or_named_as_partly_read(capsys):
     assert "read only a part of 1 document" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("text", [r'["one\ntwo", "cut o', '[\n"a\\nb",\n"cut o', r"{'a': 'b\nc'}"])
+@pytest.mark.parametrize(
+    "text", [r'["one\ntwo", "cut o', '[\n"a\\nb",\n"cut o', r"{'a': 'b\nc'}", '{\n  a: "b\\nc"\n}']
+)
 def test_json_that_is_damaged_before_any_key_is_refused(text):
     with pytest.raises(UsageError, match="is not valid JSON"):
         count(write("a.json", text))
@@ -184,6 +190,7 @@ def test_json_that_is_damaged_before_any_key_is_refused(text):
         ("id,year\n1,1914\n2,1918\n", "1914"),
         ("Well, then\nof 1,914\n", "1,914"),
         ("1,914\n1,918\n", "1,914"),
+        ("id,year,\n1,1914,\n", "1914"),
         ("Roses are red,\nin 1,914\n", "1,914"),
     ],
 )

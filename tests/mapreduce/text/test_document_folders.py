@@ -88,6 +88,11 @@ def test_unreadable_file_below_a_url_needs_the_flag():
         try:
             url = f"http://127.0.0.1:{server.server_port}"
             check_left_out(FILES, f"{url}/in/")
+            write({"b/a_files/a.js": "var", "b/a.txt": "word"})
+            with pytest.raises(UsageError, match=r"a\.js may be a script .*--skip-unreadable"):
+                count(f"{url}/in/b/")
+            assert count(f"{url}/in/b/", skip_unreadable=True) == {"word": 1}
+            assert count(f"{url}/in/b/a_files/a.js") == {"var": 1}
         finally:
             server.shutdown()
 

@@ -266,6 +266,8 @@ def kind_of(name: str, head: bytes, has_page: bool = False) -> str:
         kind = _BY_CONTENT[(found.lastindex or 0) - 1][0]
         if kind in (HTML, XML) and not named and b"<?php" in head[:HEAD_BYTES]:
             return ""
+        if kind == HTML and is_txt and re.match(rb"(?i)\s*<(?:html|head|body)> +\w", head):
+            return ""  # a sentence about the tag
         has_raw_html = named == MARKDOWN and kind in (HTML, XML, ASSET, LATEX)
         return named if has_raw_html or (kind, named) in ((XML, HTML), (WARC, WET)) else kind
     if is_txt:

@@ -60,10 +60,9 @@ def is_regular_table(sample: str) -> bool:
     """Return whether some whole lines are a header and rows, all of the same width."""
     dialect = choose_dialect(sample, [Dialect(mark) for mark in DELIMITERS], "")
     rows = _filled(sample_rows(sample, dialect))
-    if len(rows) < 2 or len(rows[0]) < 2 or len(set(map(len, rows))) > 1:
+    if len(rows) < 2 or filled_width(rows[0]) < 2 or len(set(map(len, rows))) > 1:
         return False
-    is_prose = any(name[:1] in ("", " ") for name in rows[0][1:])
-    return _are_names(rows[0]) and not is_prose
+    return _are_names(rows[0]) and not any(name.startswith(" ") for name in rows[0])
 
 
 # --- quoting -------------------------------------------------------------------------------------

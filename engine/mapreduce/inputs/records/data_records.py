@@ -30,6 +30,9 @@ _LONG_LINE_BYTES = 1 << 20
 """A line of JSON that goes on for this many bytes after the end of a block is cut at a comma."""
 _separator_line = re.compile(rb'(?i)(?:\xef\xbb\xbf)?"?sep=([\t -~])"?\1*\r?\n')
 """Matches the line in which Excel declares the delimiter."""
+_colon_or_end = re.compile(rb"\s*+(?:(:)|\Z)").match
+_bare_key = re.compile(rb"\{\s*?\n\s*+(?://.*\s*+)*+(?:[\w$]++|'[^'\n]*+') ?:").search
+"""Finds an object of JSON5 or JavaScript, whose lines would pass for the plain lines of a log."""
 
 
 class DataReader(RecordReader):
@@ -48,6 +51,12 @@ class DataReader(RecordReader):
 class JsonTextReader(DataReader):
     """Reader of the strings in JSON lines, arrays and indented JSON of any size."""
 
+    def layout(self, path: str, source: Source) -> tuple[object, ...]:
+        """Refuse a file that is named like JSON, but has keys without double quotes."""
+        if format_suffix(path) == ".json" and _bare_key(source.peek(_SAMPLE_BYTES)):
+            raise _invalid_json(path, "a key without double quotes")
+        return ()
+
     def split_ends(self, path: str, file: BinaryIO, size: int, step: int) -> Sequence[int] | None:
         """Cut JSON lines into ranges. Other JSON may be one huge line, and gives None."""
         has_lines = is_json_lines(self.read_from(file, 0, 0))
@@ -58,8 +67,11 @@ class JsonTextReader(DataReader):
         return False
 
     def record_end(self, document: Document, data: bytes, size: int) -> int:
-        """Return the end of the line at `size`, or in a stream a comma of a long line."""
+        """Return the end of the line at `size`, or in a stream a comma of a long line. A key is not
+        parted from a colon in a later line."""
         end = super().record_end(document, data, size)
+        while end and not document.location and (found := _colon_or_end(data, end)):
+            end = super().record_end(document, data, found.end()) if found[1] else 0
         is_long = not end and not document.location and len(data) > size + _LONG_LINE_BYTES
         return json_comma(data, size) if is_long else end
 
@@ -73,12 +85,13 @@ class JsonTextReader(DataReader):
         if damaged >= 0 and self.reading.selection.skips_unreadable:
             self.reading.note(InputNote(PARTLY_READ, block.document.path, 1, detail="damaged JSON"))
         elif damaged >= 0:
-            raise UnreadableFile(
-                f"{block.document.path}: line {self.line(block, damaged)} is not valid JSON; "
-                f"count its syntax too with --no-extract, or leave it out with "
-                f"{FLAGS_THAT_LEAVE_OUT}."
-            )
+            raise _invalid_json(block.document.path, f"line {self.line(block, damaged)}")
         return text
+
+
+def _invalid_json(path: str, place: str) -> UnreadableFile:
+    advice = f"count its syntax too with --no-extract, or leave it out with {FLAGS_THAT_LEAVE_OUT}"
+    return UnreadableFile(f"{path}: {place} is not valid JSON; {advice}.", "not JSON", name=path)
 
 
 class CsvTextReader(DataReader):
