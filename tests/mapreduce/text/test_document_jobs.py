@@ -138,7 +138,7 @@ def test_text_that_needs_the_missing_dictionary_is_skipped_anywhere_in_a_file(ho
     if "field" in how:
         write({"z.jsonl": (json.dumps({"text": text}) + "\n") * 1000})
     else:
-        write({"z.txt": "plain\n\n" * 200_000 + text * 1000})
+        write({"z.txt": "plain\n\n" * 200_000 + (text + "朋友 " * 100 + "\n\n") * 1000})
     command = ("count", "in", "--ngram", "2", "--out", "-", "--skip-unreadable", *how.split())
     ran = engine(*command, code=WITHOUT_PACKAGES)
     assert [row.split(",")[:2] for row in ran.out.splitlines()[1:]] == [
@@ -146,6 +146,13 @@ def test_text_that_needs_the_missing_dictionary_is_skipped_anywhere_in_a_file(ho
         ["c d", "1000"],
     ]
     assert re.search(r"a part of 1 document: \S+z\.\w+ \(needs the package icu4py", ran.err)
+
+
+def test_index_skips_text_that_needs_the_missing_dictionary():
+    write({"z.txt": "a 朋友"})
+    flags = ("--words", "prose", "--skip-unreadable", "--on", "inline")
+    ran = run_job("index", "in", *flags, code=WITHOUT_PACKAGES)
+    assert (output(), "read only a part" in ran.err) == ({"a": "1 z.txt"}, True)
 
 
 def test_missing_package_is_noticed_before_any_file_is_read():
