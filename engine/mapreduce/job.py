@@ -463,8 +463,8 @@ def hook[Method](method: Method) -> Method:
 
     `setup` runs before a worker's first task, and `teardown` after its last:
 
-    * The output is published only after `teardown` has returned in every worker that began `setup`.
-      A job that has failed waits 10 s for it.
+    * The output is published only after `teardown` has returned in every worker that began `setup`,
+      unless that worker is killed, suspended or disconnected. A job that has failed waits 10 s.
     * `teardown` is not called after a failed `setup`, a kill or Ctrl-C. A worker that gets no task
       calls neither hook. If a worker must rewrite a lost output file after its `teardown`, it calls
       both again.

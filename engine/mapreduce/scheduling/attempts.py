@@ -154,8 +154,6 @@ class AttemptTable:
         self.copies = 0
         """Number of backup copies started so far: attempts for a task that another worker was
         already running."""
-        self.partition_of: dict[int, int] = {}
-        """Maps the number of each reduce attempt, running or past, to its partition."""
         self.decoding: set[int] = set()
         """The running attempts that only decode a chunk of a stream for another worker, and do not
         map it."""
@@ -180,8 +178,6 @@ class AttemptTable:
         if (kind, item) in self._live:
             self.copies += 1
         self._live.setdefault((kind, item), []).append(attempt)
-        if kind == REDUCE:
-            self.partition_of[attempt.number] = item
         worker.in_flight.append(self._last_number)
         worker.last_attempt = self._last_number
         worker.commit_requested = False

@@ -52,11 +52,10 @@ from collections.abc import Sequence
 from engine import sansio
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce import messages
-from engine.mapreduce.messages import Reduced
 from engine.mapreduce.scheduling.attempts import MAP, REDUCE, AttemptTable, WorkerState
 from engine.mapreduce.scheduling.dispatcher import Dispatcher
 from engine.mapreduce.scheduling.failure_tracker import BAD_FILES_MAX
-from engine.mapreduce.scheduling.job_state import NOTE_PREFIX, JobState
+from engine.mapreduce.scheduling.job_state import JobState
 from engine.mapreduce.scheduling.outbox import Outbox
 from engine.mapreduce.scheduling.scheduler_types import (
     JobProgress,
@@ -76,36 +75,6 @@ __all__ = ["JobProgress", "JobResult", "RecoveredJob", "Scheduler", "SchedulerCo
 
 SAMPLES_MAX = 10
 """Skipped records that are kept as examples for the report."""
-
-
-class OutputComparison:
-    """Detects a job that is not deterministic, by comparing the size and digest of outputs when a
-    partition is reduced more than once."""
-
-    def __init__(self) -> None:
-        self._first: dict[tuple[int, int, frozenset[str]], tuple[int, int]] = {}
-        self._differing: set[int] = set()
-
-    def add(self, partition: int, report: Reduced) -> None:
-        """Compare a reduce task's output, accepted or not, with earlier outputs of its partition.
-        Only those with as many skipped keys and the same column layout are expected to be equal."""
-        content = (report.size, report.digest)
-        notes = frozenset(name for name, _ in report.job_counters if name.startswith(NOTE_PREFIX))
-        if self._first.setdefault((partition, report.skipped, notes), content) != content:
-            self._differing.add(partition)
-
-    def warnings(self) -> tuple[str, ...]:
-        """Return a warning that the job is not deterministic if two outputs of one partition have
-        differed, and otherwise an empty tuple."""
-        if not self._differing:
-            return ()
-        others = len(self._differing) - 1
-        more = f" and of {others} more" if others else ""
-        return (
-            f"two attempts of partition {min(self._differing)}{more} wrote different outputs, of "
-            "which one was kept: the job is not deterministic; check whether it uses random "
-            "numbers, the clock or the order of a set.",
-        )
 
 
 class Scheduler:
@@ -132,7 +101,6 @@ class Scheduler:
         self.attempts = AttemptTable(self.job_state)
         self.pool = WorkerPool(config, self.attempts, self._outbox)
         self._dispatcher = Dispatcher(config, self.attempts, self.pool, self._outbox)
-        self._comparison = OutputComparison()
         self._now: Nanos = 0
         skipped = self.job_state.accepted_skipped_keys()
         self._samples = [text for keys in skipped for text in keys.samples][:SAMPLES_MAX]
@@ -304,8 +272,6 @@ class Scheduler:
         return False
 
     def _on_reduced(self, worker: WorkerState | None, message: messages.Reduced) -> None:
-        if message.attempt in self.attempts.partition_of:
-            self._comparison.add(self.attempts.partition_of[message.attempt], message)
         attempt = self.attempts.find_live(worker, message.attempt, REDUCE)
         if worker is None or attempt is None or message.path in self.job_state.accepted_paths:
             self._reject_report(worker, (message.attempt,), REDUCE, message.path)
@@ -468,7 +434,6 @@ class Scheduler:
             counters=counters,
             samples=tuple(self._samples),
             job_counters=self.job_state.job_counters(),
-            warnings=self._comparison.warnings() + self.pool.warnings(),
             notes=self.job_state.notes(),
         )
         for worker in self.pool.workers.values():

@@ -49,7 +49,6 @@ class WorkerPool:
         self.failures = FailureTracker(config.skip_bad)
         self.teardown_failure: tuple[str, str] | None = None
         """(sentence, traceback) of the first `teardown` that has failed."""
-        self._unanswered_teardowns = 0
         self._config = config
         self._attempts = attempts
         self._outbox = outbox
@@ -203,27 +202,16 @@ class WorkerPool:
             if worker.teardown_after != worker.last_attempt:
                 worker.teardown_after, worker.owes_teardown = worker.last_attempt, True
                 worker.last_progress_at = now
-                self._unanswered_teardowns += 1
                 self._outbox.send(worker, TearDown(worker.last_attempt))
         return not any(worker.owes_teardown for worker in self.usable())
 
     def on_torn_down(self, worker: WorkerState, last_attempt: int) -> None:
         if worker.owes_teardown and last_attempt == worker.teardown_after:
             worker.owes_teardown = False
-            self._unanswered_teardowns -= 1
 
     def on_teardown_failed(self, worker: WorkerState, text: str, detail: str = "") -> None:
         worker.owes_teardown = False
         self.teardown_failure = self.teardown_failure or (text, detail)
-
-    def warnings(self) -> tuple[str, ...]:
-        """Return one sentence if workers were lost while the job waited for their `teardown`."""
-        if not self._unanswered_teardowns:
-            return ()
-        return (
-            f"teardown did not finish in {self._unanswered_teardowns} of the workers, which were "
-            "killed, suspended or disconnected; the output is complete, but check what it does.",
-        )
 
     # --- timeouts ---------------------------------------------------------------------------------
 

@@ -170,12 +170,11 @@ def test_core_of_a_worker_is_taken(bench, phase):
     assert bench.result()["copies"] >= 1
 
 
-def test_different_outputs_of_two_attempts_cause_a_warning(bench):
+def test_job_with_different_outputs_of_two_attempts_succeeds(bench):
     bench.close_gate(bench.publish_gate)
     run = bench.run("wait", "reduce", job="Unstable")
     pause_until_outputs_are_complete(bench, run)
-    (warning,) = run.succeed().json()["warnings"]
-    assert "the job is not deterministic" in warning
+    assert "warnings" not in run.succeed().json()
 
 
 BAD_RECORDS = ci_or_full(

@@ -256,15 +256,14 @@ def test_job_ends_without_the_loser_and_kills_it():
     assert cluster.jobs[-2:] == [m.Kill(0), m.DeleteScratch()]
 
 
-@pytest.mark.parametrize(("digest", "warnings"), [(5, 0), (6, 1)])
-def test_outputs_of_two_attempts_are_compared(digest, warnings):
+def test_first_of_two_different_outputs_is_kept():
     cluster = Cluster(workers=2, splits=0)
     cluster.behavior[0] = ("T", 0.0)
     cluster.wait(0.2)
-    cluster.reduce(1, 5), cluster.reduce(0, digest)
+    cluster.reduce(1, 5), cluster.reduce(0, 6)
     assert cluster.scheduler.job_state.outputs[0].path == "part-1"
     assert m.DeleteFiles(("part-0",)) in cluster.jobs
-    assert len(cluster.finish().warnings) == warnings
+    assert (cluster.finish().ok, cluster.scheduler.outcome.warnings) == (True, ())
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")

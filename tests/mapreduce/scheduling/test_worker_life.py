@@ -43,15 +43,15 @@ def test_publishing_waits_for_a_slow_teardown():
     cluster.wait(12)
     assert not is_publishing(cluster)
     answer(cluster, 0)
-    assert (cluster.finish().ok, cluster.scheduler.outcome.warnings) == (True, ())
+    assert cluster.finish().ok
 
 
 @pytest.mark.parametrize("events", [[], [ProcessExited(0, -9)]], ids=["suspended", "killed"])
-def test_worker_that_is_lost_in_teardown_causes_a_warning(events):
+def test_worker_that_is_lost_in_teardown_does_not_fail_the_job(events):
     cluster = reduced()
     cluster.now += 11 * SECOND
     cluster.step(*events)
-    assert "teardown did not finish in 1 " in cluster.finish().warnings[0]
+    assert (cluster.finish().ok, cluster.scheduler.outcome.warnings) == (True, ())
 
 
 def test_worker_with_a_superseded_task_is_awaited():

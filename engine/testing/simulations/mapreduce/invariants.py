@@ -151,11 +151,10 @@ class InvariantChecker:
         require(counters == expected, "the job's counters are {}, not {}", counters, expected)
 
     def check_result(self, result: JobResult) -> None:
-        """Check the counters, notes and warnings of a job that has succeeded."""
+        """Check the counters and notes of a job that has succeeded."""
         self._check_job_counters(result.job_counters)
         notes = [note for task, words in enumerate(self.texts) for note in notes_of(task, words)]
         require(sorted(result.notes) == sorted(notes), "notes {}, not {}", result.notes, notes)
-        require(not result.warnings, "false warnings: {}", result.warnings)
 
     def check_output(self) -> None:
         """Check that the durable output equals the expected one."""
