@@ -11,7 +11,6 @@ import sys
 
 from engine.errors import UsageError
 from engine.static_typing import TYPE_CHECKING
-from engine.terminal import print_notice
 from engine_cmd.mr.flags import (
     fix_hash_seed,
     job_arguments,
@@ -195,12 +194,14 @@ def apps(argv: list[str]) -> int:
 def _run_job(flags: Namespace) -> int:
     """Run a job and print its result. Without `--out`, its output is deleted afterwards."""
     fix_hash_seed(flags)
-    _point_to_count(flags)
     if flags.out is not None:
         return _run_to_output(flags, keeps_output=True)
     if flags.top is None or flags.resume:
         advice = "that of the killed job" if flags.resume else "a folder, or only print --top K"
         raise UsageError(f"--out is required: name {advice}.")
+    if flags.output_format not in ("", "text", "pairs"):
+        advice = "use `engine count` for a table" if flags.app == "wordcount" else "add --out"
+        raise UsageError(f"--top prints plain text, and --format is for files; {advice}.")
     from engine.mapreduce.outputs.output_committer import make_temporary_output
     from engine.storage.files import remove_tree
 
@@ -209,18 +210,6 @@ def _run_job(flags: Namespace) -> int:
         return _run_to_output(flags, keeps_output=False)
     finally:
         remove_tree(flags.out)
-
-
-def _point_to_count(flags: Namespace) -> None:
-    """Warn if `--out` or `--format` suggests that the user expects a single table.
-
-    A job writes a folder of files. For a word count, the warning recommends `engine count`.
-    """
-    advice = "; for one table of words, use `engine count`" if flags.app == "wordcount" else ""
-    if flags.out is None and flags.top and flags.output_format not in ("", "text"):
-        print_notice(f"--format is for the files of --out, and --top prints plain text{advice}.")
-    elif advice and (flags.out or "").lower().endswith((".csv", ".tsv", ".jsonl", ".parquet")):
-        print_notice(f"--out names a folder, whose files are not sorted by count{advice}.")
 
 
 def _run_to_output(flags: Namespace, *, keeps_output: bool) -> int:

@@ -207,11 +207,10 @@ def test_missing_pyarrow_is_reported_before_any_work(count, monkeypatch):
         mapreduce.count("absent", arrow=True)
 
 
-def test_job_points_to_count_for_one_table(capsys, texts):
+def test_job_refuses_a_format_without_files(capsys, texts):
     run = InProcess(capsys, "mr", "run", "wordcount", "texts")
-    assert "use `engine count`" in run("--top", 5, "--format", "csv").err
-    assert "use `engine count`" in run("--out", "freq.csv").err
-    assert run("--out", "out", "--top", 5, "--format", "csv").err == ""
+    run.fails(2, "use `engine count`", "--top", 5, "--format", "csv")
+    assert run("--out", "freq.csv", "--top", 5, "--format", "csv").err == ""
 
 
 def test_job_reports_documents_only_if_some_were_not_plain(capsys, texts):
