@@ -439,7 +439,7 @@ class Loop(Pipeline):
 
     rounds: int = 100
     """Maximum number of rounds. If the loop defines `until`, and that is still false after the last
-    round, the job prints a warning."""
+    round, the job fails. With more rounds, `--resume` goes on from there."""
 
     def until(self) -> bool:
         """Return True to end the loop. It is called after each round.

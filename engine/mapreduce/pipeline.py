@@ -106,7 +106,6 @@ class _PipelineRun:
         """The files of each step's output that has not been deleted yet, by the folder of that
         output."""
         self._flow: StepRun | None = None
-        self._warnings: list[str] = []
 
     def run(self) -> Summary:
         """Run the steps that are not finished, and write the manifest."""
@@ -121,7 +120,7 @@ class _PipelineRun:
         summary = _combine_summaries(self._summaries)
         self._complete_manifest(summary)
         warnings = dict.fromkeys((*summary.warnings, *self._records.warnings))
-        return summary._replace(warnings=(*warnings, *self._warnings))
+        return summary._replace(warnings=tuple(warnings))
 
     # --- loops ---
 
@@ -135,9 +134,9 @@ class _PipelineRun:
             if probed(_has_ended, "load")(self._make_loop(cls), number):
                 return
         if cls.until is not Loop.until:
-            self._warnings.append(
-                f"the condition of {cls.__name__} did not hold after its last round, number "
-                f"{rounds}; raise `rounds` in that class if it needs more."
+            raise JobFailed(
+                f"{cls.__name__}.until is still false after round {rounds}; raise `rounds` in that "
+                "class, or correct the condition."
             )
 
     def _make_loop(self, cls: type[Loop]) -> Loop:

@@ -140,9 +140,44 @@ def test_final_loop_writes_as_its_last_step_would(capsys):
     result = run(steps_of(Words, Growing), "in.txt", out="a", on="inline", options={"limit": 4})
     assert sorted(result) == ["be: 8", "not: 4", "or: 4", "to: 8"]
     assert not capsys.readouterr().err
-    short = type("Short", (Growing,), {"rounds": 1})
-    assert dict(run(steps_of(Words, short), "in.txt", on="inline"))["to"] == 4
-    assert "the condition of Short did not hold after its last round" in capsys.readouterr().err
+
+
+LOOP = """
+from engine.mapreduce import Job, Loop, Pipeline
+
+class Start(Job):
+    def map(self, document, line):
+        yield "n", 0
+
+class Next(Job):
+    def map(self, key, n):
+        with open("calls", "a") as calls:
+            calls.write(str(n))
+        self.increment("n", n + 1)
+        yield key, n + 1
+
+class Four(Loop):
+    steps, rounds = [Next], ROUNDS
+
+    def until(self):
+        return self.counters_of(Next)["n"] == 4
+
+class Steps(Pipeline):
+    steps = [Start, Four]
+"""
+
+
+def test_loop_that_does_not_converge_fails_and_resumes_with_more_rounds():
+    command = ("mr", "run", "loop.py:Steps", "in.txt", "--out", "out", "--reducers", "1")
+    for rounds, *flags in (["2"], ["1 + 2", "--resume"]):
+        Path("loop.py").write_text(LOOP.replace("ROUNDS", rounds))
+        ran = engine(*command, *flags)
+        assert ran.code == 1
+        assert "Four.until is still false after round" in ran.err
+        assert not list(Path("out").glob("mr-out-*"))
+    Path("loop.py").write_text(LOOP.replace("ROUNDS", "4"))
+    assert engine(*command, "--resume").code == 0
+    assert (Path("out/mr-out-0").read_text(), Path("calls").read_text()) == ("n 4\n", "0123")
 
 
 def test_side_step_of_a_loop_reads_the_input_and_its_own_last_result():
