@@ -80,7 +80,7 @@ def test_lines_partitions_and_empty_files():
         ("a.csv", b"n,m\n1,a\n2\n3,c\n", r"line 3: .* it has 1 field"),
         ("a.jsonl", b'{"n": 1}\n{"n": "2"}\n{"n": 3}\n', r"line 2: .* 'n' as int64, not '2'"),
         ("a.jsonl", b'{"n": 1}\n[2]\n{"n": 3}\n', r"line 2: .* not a JSON object"),
-        ("a.jsonl", b'{"n": 1}\n{"n": 2}{"n": 2}\n{"n": 3}\n', r"line 2: .* not one JSON value"),
+        ("a.jsonl", b'{"n": 1}\n{"n": 2} 2\n{"n": 3}\n', r"line 2: .* not one JSON value"),
     ],
 )
 def test_unreadable_record_is_named_or_skipped(name, data, sentence):

@@ -55,13 +55,18 @@ class InputReport:
 
     def unreadable(self, block: Block, index: int, record: Any, reason: str) -> None:
         """Handle a record that cannot be parsed: skip it if `--skip-bad` allows that, and otherwise
-        raise AttemptFailed."""
-        if not self.can_skip:
+        raise AttemptFailed. If several records have run together in it, each of them counts."""
+        reader = self._documents.reader(block.document.format)
+        count = reader.count_merged(record) if self.can_skip and isinstance(record, str) else 1
+        if count > 1:
+            reason += f", and it has the text of {count} records, each of which counts"
+        if self.skipped + count > self._skip_bad:
             subject = self.describe(block, index, record)
             advice = "otherwise correct" if "--csv-" in reason else "correct"
             advice += " it, or leave out such records with --skip-bad N"
             raise AttemptFailed("user", f"{subject} cannot be read: {reason}; {advice}", index)
         self.skip(block, index, record, reason)
+        self.skipped += count - 1
 
     def describe(self, block: Block, index: int, record: Any) -> str:
         """Describe a record for an error message: its position, its file and its first

@@ -10,7 +10,7 @@ from engine.kernels.shuffle import GroupReader, ReduceLoop
 from engine.mapreduce.execution.executor import AttemptFailed, MergedPart
 from engine.mapreduce.execution.row_writer import RowWriter
 from engine.mapreduce.execution.secondary_sort import ValueSorter
-from engine.mapreduce.job import Aggregation, Job, job_counters, restore_counters
+from engine.mapreduce.job import Aggregation, Job, is_join, job_counters, restore_counters
 from engine.mapreduce.loading.job_errors import (
     JOB_EXCEPTIONS,
     MethodFailed,
@@ -30,7 +30,9 @@ class PartitionReducer:
         self, job: Job, config: JobConfig, reader: GroupReader, skip: Sequence[int]
     ) -> None:
         self.skipped_keys: list[str] = []
-        """Descriptions of the skipped keys, each with its reason."""
+        """Descriptions of the skipped keys, each with its reason. In a join, a key stands for rows
+        that have nothing else in common, so it is listed once for each of them."""
+        self._keys_left_out, self._is_join, self._weight = 0, is_join(type(job)), 1
         self._job, self._reader = job, reader
         self._skip, self._skip_bad = frozenset(skip), config.skip_bad
         self._parts_path = config.parts_path
@@ -67,9 +69,11 @@ class PartitionReducer:
         finally:
             self._sorter.close()
         writer.flush()
-        return loop.groups - len(self.skipped_keys), writer.lines, writer.size, writer.digest
+        return loop.groups - self._keys_left_out, writer.lines, writer.size, writer.digest
 
     def _prepare(self, number: int, key: Any, values: Sequence[Any]) -> Sequence[Any] | None:
+        if self._is_join:
+            self._weight = len(values)
         if number in self._skip:
             self._skip_key(key, "it ended its workers, or took too long")
             return None
@@ -87,14 +91,17 @@ class PartitionReducer:
         and otherwise raise AttemptFailed."""
         error = failed.__cause__
         assert error is not None
-        if len(self.skipped_keys) < self._skip_bad:
+        if len(self.skipped_keys) + self._weight <= self._skip_bad:
             self._skip_key(key, f"{failed.method}: {describe_cause(failed.method, error)}")
             return
         text = explain_error(self._job, failed.method, f"key {key!r:.200}", error, failed.line)
+        if self._skip_bad and self._weight > 1:
+            text += f"; --skip-bad counts each of the {self._weight} records of this key"
         raise AttemptFailed("user", text, 0, user_traceback(error)) from error
 
     def _skip_key(self, key: Any, reason: str) -> None:
-        self.skipped_keys.append(f"key {key!r:.200}: {reason}"[:500])
+        self.skipped_keys += [f"key {key!r:.200}: {reason}"[:500]] * self._weight
+        self._keys_left_out += 1
 
 
 def _run_until_failure(loop: ReduceLoop, calls_line: bool) -> MethodFailed | None:

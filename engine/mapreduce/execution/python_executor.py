@@ -313,7 +313,8 @@ class PythonExecutor(Executor):
         self.output.skipped_keys = []
         report = super().reduce(task)
         skipped = self.output.skipped_keys
-        return report._replace(skipped=len(skipped), samples=tuple(skipped[:SAMPLES_MAX]))
+        samples = tuple(dict.fromkeys(skipped))[:SAMPLES_MAX]
+        return report._replace(skipped=len(skipped), samples=samples)
 
     def _merge_partition(self, segments: list[SegmentRange], out: int, task: Reduce) -> MergedPart:
         return self._write_partition(segments, out, task, self.output_format)

@@ -323,6 +323,11 @@ class RecordReader:
         it."""
         return [None] * len(self.records(block, on_unreadable))
 
+    def count_merged(self, text: str) -> int:
+        """Return the number of records that have run together in the raw text of one unreadable
+        record. The result is at least 1."""
+        return 1
+
     # --- locating ---
 
     def position(self, block: Block, index: int) -> int:

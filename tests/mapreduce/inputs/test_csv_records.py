@@ -168,7 +168,7 @@ def test_unreadable_record_is_named_or_skipped(row, reason):
     path = write("a.csv.gz", gzip.compress(f'a,b\n\n"1\n",2\n{row}\n'.encode()))
     with pytest.raises(JobFailed, match=rf"byte 12 of \S+/a.csv.gz \(line 5: .*{reason}"):
         records(path)
-    assert records(path, skip_bad=1 + row.count("\n")) == [{"a": "1\n", "b": "2"}]
+    assert records(path, skip_bad=len(row.splitlines())) == [{"a": "1\n", "b": "2"}]
 
 
 def test_each_row_that_an_open_quote_swallows_counts_as_bad():

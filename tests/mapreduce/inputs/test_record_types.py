@@ -57,7 +57,7 @@ def test_json_lines_are_any_values_and_blank_lines_are_none():
     assert records(write("a.jsonl", text.encode())) == [{"a": "x\u2028y"}, None, 1.5, 2]
 
 
-@pytest.mark.parametrize("line", ['{"a": 1', "{} {}", "[" * 100_000, "9" * 5000], ids=range(4))
+@pytest.mark.parametrize("line", ['{"a": 1', "{} x", "[" * 100_000, "9" * 5000], ids=range(4))
 def test_line_that_is_not_json_is_named_or_skipped(line):
     sys.set_int_max_str_digits(4300)  # the default, which `engine kv` in this process has lifted
     path = write("a.jsonl", f"1\n\n{line}\n2\n".encode())

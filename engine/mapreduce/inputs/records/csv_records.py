@@ -155,6 +155,10 @@ class CsvReader(FieldReader):
                         on_unreadable(index, reason)
         return records
 
+    def count_merged(self, text: str) -> int:
+        """Return the number of rows in a bad line, which carriage returns alone may separate."""
+        return sum(map(bool, text.split("\r"))) or 1
+
     def plain_rows(self, block: Block) -> tuple[str, int]:
         """Check whether a block is regular enough for the fast CSV parsers. Return its delimiter
         and its number of rows. The number is 0 if the block needs Python's `csv` module instead."""

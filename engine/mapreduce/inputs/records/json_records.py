@@ -32,6 +32,10 @@ _AS_WRITTEN = {
     "parse_constant": lambda name: None if name == "NaN" else name,
 }
 """Hooks for `json` that keep numbers as text. pandas writes NaN for a missing value."""
+_FAILURES_MAX = 100
+"""Number of syntax errors in one record after which its brackets are only counted, since each
+error takes time in proportion to its offset."""
+_value_start = re.compile(r"(:\s*)?[\[{]")
 _escaped_byte = re.compile("[\udc80-\udcff]")
 
 
@@ -98,6 +102,30 @@ class JsonReader(FieldReader):
                 on_unreadable(len(records), reason)
             records.append(value)
         return records
+
+    def count_merged(self, text: str) -> int:
+        """Return the number of records in text that is not valid JSON. A lost line end, quote or
+        bracket joins the following records to the damaged one."""
+        import json
+
+        decode, text = json.JSONDecoder().raw_decode, text.strip(_SPACE)
+        opener = "[" if text.startswith("[") else "{"
+        count = position = failures = 0
+        while found := _value_start.search(text, position):
+            is_member, start = found[1], found.end() - 1
+            if not is_member and text[start] == opener:
+                count += 1
+            try:
+                position = decode(text, start)[1]
+            except RecursionError:
+                break
+            except ValueError as error:
+                position, failures = max(start + 1, getattr(error, "pos", 0)), failures + 1
+                if text[position - 1] == '"':  # an open string may have run into the next record
+                    position = max(start + 1, text.rfind('"', start, position - 1))
+                if failures == _FAILURES_MAX:
+                    return count + text.count(opener, position) or 1
+        return count or 1
 
     def _explain(self, block: Block, line: str, text: str, error: Exception) -> tuple[str, str]:
         """Return the text by which messages show a record that is not valid JSON, and the reason
