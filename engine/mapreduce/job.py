@@ -231,8 +231,7 @@ class Job:
         "page of a dump, a slash and the member's name or the page's number follow."
     )
     input_name = _InputAttribute(
-        "Base name of the input that `map` is reading, or its path as given if two inputs have the "
-        "same. A member's name includes that of its archive if the job has several input files."
+        "Name of the input that `map` is reading, the same as its argument `document`."
     )
 
     combine: Callable[[Any, list[Any]], Iterable[Pair]] | None = None
@@ -286,8 +285,9 @@ class Job:
     def map(self, document: str, record: Any) -> Iterator[Pair]:
         """Yield (key, value) pairs for one record.
 
-        `document` is the base name of the record's file, the name of its member of an archive, or
-        `<stdin>`. A zip file with one member keeps its own name.
+        `document` is the base name of the record's file, or its path as given if two files have the
+        same, or `<stdin>`. In an archive, it is the member's name, after that of the archive if the
+        job has several input files. A zip file with one member keeps its own name.
 
         Keys and values can be None, `bool`, `int` of any size, `float`, `str`, `bytes`, `Decimal`,
         `UUID`, `date`, `datetime`, `time`, `timedelta`, and tuples, lists, sets and dataclasses of
@@ -584,9 +584,8 @@ def bind_input(job: Job, path: str, name: str, display_name: str) -> tuple[MapFu
     Returns the function to call for each record, and the value for that function's argument
     `document`.
     """
-    document = path_to_text(name)
+    document = vars(job)["_engine_input_name"] = path_to_text(display_name or name)
     vars(job)["_engine_input_path"] = path_to_text(path)
-    vars(job)["_engine_input_name"] = path_to_text(display_name) or document
     if takes_batches(job):
         return job.map_batch, document  # the caller converts its columns to pairs
     if job.records != "pairs":
@@ -603,8 +602,8 @@ def split_bytes_of(job: Job) -> int:
 
 
 def path_to_text(path: str) -> str:
-    """Return a path as valid text for keys and values: bytes that are not UTF-8 are replaced."""
-    return path if path.isascii() else os.fsencode(path).decode("utf-8", "replace")
+    """Return a path as valid text for keys and values: bytes that are not UTF-8 are escaped."""
+    return path if path.isascii() else os.fsencode(path).decode("utf-8", "backslashreplace")
 
 
 def shipped_folder(cls: type[Job]) -> str:

@@ -44,11 +44,11 @@ class Grep(TextJob):
             self._engine_check_text(record)
         if not self._engine_has_field:
             if self._search(record):
-                yield self.input_name or document, record
+                yield document, record
             return
         for line in split_lines(record if record.endswith("\n") else f"{record}\n"):
             if self._search(line):
-                yield self.input_name or document, line
+                yield document, line
 
     def reduce(self, key: str, values: Iterable[str]) -> Iterator[Pair]:
         """Yield each line unchanged."""

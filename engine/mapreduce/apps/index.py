@@ -44,12 +44,11 @@ class Index(WordJob):
     def map(self, document: str, record: str) -> Iterator[Pair]:
         """Yield each distinct word of a line, with the document's name."""
         self._engine_check_text(record)
-        name = self.input_name or document
         rule = self._engine_rule
         for word in set(
             self._engine_find(rule, record) if rule else words(record, self.settings["words"])
         ):
-            yield word, name
+            yield word, document
 
     def combine(self, key: str, values: Iterable[str]) -> Iterator[Pair]:
         """Yield (word, document) once for each distinct document that contains the word."""

@@ -149,10 +149,9 @@ class Document(Record):
     """Path of the input file. For a member of an archive, "/" and the member's name follow. For a
     page of a dump, "/" and the page's number follow."""
     name: str
-    """The name that `map` gets as its first argument: the base name of a file, the name of an
-    archive's member, or the title or URL of a page."""
+    """The base name of a file, the name of an archive's member, or the title or URL of a page."""
     display_name: str
-    """The name to show in the output instead of `name`, as when two inputs have the same base name;
+    """The name that the job gets instead of `name`, as when two inputs have the same base name;
     otherwise ""."""
     format: str
     encoding: str = "utf-8"

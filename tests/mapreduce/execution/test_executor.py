@@ -602,7 +602,7 @@ def test_a_document_whose_name_is_not_utf8(
     path = tmp_path / os.fsdecode(b"caf\xe9.txt")
     path.write_text("x\n")
     echo.scan(map_task(path, 0))
-    assert reduce_to_text(echo, [commit_run(echo, 1)]) == "x caf\ufffd.txt:x\n"
+    assert reduce_to_text(echo, [commit_run(echo, 1)]) == "x caf\\xe9.txt:x\n"
 
 
 @pytest.mark.parametrize("records", ["lines", "files"])

@@ -134,13 +134,14 @@ def test_members_have_the_name_of_their_archive_only_among_several_inputs():
     write("in/z.zip", zip_of([("only.txt", b"two\n"), ("__MACOSX/._only.txt", b"hidden")]))
     expected = {"one": "2 x.tar/a.txt,y.zip/a.txt", "two": "2 x.tar/b/c.txt,z.zip"}
     assert dict(run_inline("index", "in")) == expected
-    assert [name for name, _ in documents("in")] == ["a.txt", "b/c.txt", "a.txt", "d.txt", "z.zip"]
+    names = ["x.tar/a.txt", "x.tar/b/c.txt", "y.zip/a.txt", "y.zip/d.txt", "z.zip"]
+    assert [name for name, _ in documents("in")] == names
 
 
-def test_name_that_is_not_utf8_is_shown_with_replacement_characters():
+def test_name_that_is_not_utf8_is_shown_with_escapes():
     write("a.tar", tar_of([("caf\udce9.txt", b"one\n")]))
-    assert documents("a.tar") == [("caf\ufffd.txt", "one\n")]
-    assert dict(run_inline("index", "a.tar")) == {"one": "1 caf\ufffd.txt"}
+    assert documents("a.tar") == [("caf\\xe9.txt", "one\n")]
+    assert dict(run_inline("index", "a.tar")) == {"one": "1 caf\\xe9.txt"}
 
 
 @pytest.mark.parametrize("form", TAR_FORMATS)

@@ -270,7 +270,7 @@ def test_patterns_select_among_remote_files_without_requests_for_the_others(jobs
     serve(web, {"/d/": page("a.log", "b.md", "old/", "c.zip"), "/d/c.zip": archive})
     options = (("input-include", "*.log"), ("input-exclude", "old"))
     found = jobs.collect(f"{web.url}/d/", f"{web.url}/e.parquet", options=options)
-    assert found.value == [("a.log", "line"), ("docs/c.log", "c")]
+    assert found.value == [("a.log", "line"), ("c.zip/docs/c.log", "c")]
     assert not {"/d/b.md", "/d/old/"} & {request.target for request in web.requests}
     assert "is selected by" in jobs.collect(f"{web.url}/d/*.md", options=options).error
 

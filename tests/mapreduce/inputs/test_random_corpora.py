@@ -44,19 +44,19 @@ class Content(NamedTuple):
 
 
 class Corpus:
-    """Writes the folder `in`. `documents` has (document, input name, content) in their order."""
+    """Writes the folder `in`. `documents` has (name, content) in their order."""
 
     def __init__(self, rng: Random, formats: tuple[str, ...]) -> None:
         self.rng, self._formats, self._numbers = rng, formats, count()
         self.encoding = rng.choice(["", "", "", "cp1252", "cp1251", "shift_jis", "gb18030"])
-        self.documents: list[tuple[str, str, Content]] = []
+        self.documents: list[tuple[str, Content]] = []
         files = rng.choice([1, 1, 2, 5, 12])
         for number in range(files):
             name, data, found = self._file(0, 1500 // files)
             corpora.write(f"in/{number // 3}/{name}", data)
             for member, content in found:
                 shown = f"{name}/{member}" if member and files > 1 else member or name
-                self.documents.append((member or name, shown, content))
+                self.documents.append((shown, content))
 
     def _file(self, depth: int, size: int) -> tuple[str, bytes, list[tuple[str, Content]]]:
         """Return the name and data of a file, and the member's name, or "", of each document."""
@@ -135,12 +135,12 @@ class Corpus:
     def texts(self, options: dict) -> list[tuple[str, str]]:
         """Return (input name, text) for each document, or for each record with the field."""
         if "field" in options:
-            rows = [(name, row) for _, name, content in self.documents for row in content.rows]
+            rows = [(name, row) for name, content in self.documents for row in content.rows]
             return [(name, row["text"]) for name, row in rows if row["text"] is not None]
         strips = options.get("strip_gutenberg")
         return [
             (name, with_newlines(content.book if strips else content.text))
-            for _, name, content in self.documents
+            for name, content in self.documents
         ]
 
     def run(self, job, options: dict, *, forked: bool, **arguments):
@@ -241,9 +241,9 @@ def test_sort(rng, seed):
 def test_python_job_gets_all_records_in_order(rng, seed, records):
     formats = {"lines": ("txt",), "files": ("txt",), "auto": ("txt", "csv", "jsonl", "parquet")}
     corpus, expected = Corpus(rng, formats.get(records, (records,))), []
-    for document, name, (text, _, rows, _) in corpus.documents:
+    for name, (text, _, rows, _) in corpus.documents:
         found = [text] if records == "files" else rows or lines_of(with_newlines(text))
-        expected += [(document, name, record) for record in found]
+        expected += [(name, name, record) for record in found]
     result = corpus.run(Collect, {"records": records}, forked=is_forked(seed))
     assert [value for _, value in result] == expected
 

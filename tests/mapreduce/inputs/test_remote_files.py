@@ -10,6 +10,7 @@ import gzip
 import json
 import os
 import random
+import re
 import sys
 import time
 from base64 import b64encode
@@ -194,8 +195,9 @@ def corpus() -> dict[str, bytes]:
 
 def records_of_corpus() -> list:
     lines = corpus()["a.txt"].decode().split()
+    names = ("a.txt", "b.txt.gz", "c.tar.zip/one.txt", "c.tar.zip/two.txt")
     return [
-        *((name, line) for name in ("a.txt", "b.txt.gz", "one.txt", "two.txt") for line in lines),
+        *((name, line) for name in names for line in lines),
         *(("d.parquet", {"text": line}) for line in lines),
         *((f"{number:03}.txt", str(number)) for number in range(SMALL_FILES)),
     ]
@@ -206,6 +208,7 @@ def test_large_and_many_files_are_read_over_connections_that_break(web):
     publish({f"flaky-ranges/{name}": data for name, data in large.items()})
     publish({f"flaky-whole/{name}": data for name, data in corpus().items()})
     found = collect(f"{web.url}/flaky-ranges/", f"{web.url}/flaky-whole/", "--workers", "2")
+    found = [(re.sub(r".*/flaky-\w+/", "", name), record) for name, record in found]
     assert found == records_of_corpus()[:-SMALL_FILES] + records_of_corpus()
     assert len(web.broken) == len(large) + len(corpus())
 

@@ -185,7 +185,7 @@ def test_resume_needs_the_same_patterns_and_ignores_other_files():
         with pytest.raises(RefusedError, match="options"):
             client.run(resumed._replace(options=(("input-include", "?.txt"),)))
         assert client.run(resumed).notes.get("complete", False) == is_finished
-        assert input_jobs.collected() == [("a.txt", "a"), ("b.txt", "b")]
+        assert input_jobs.collected() == [("a.txt", "a"), ("b.tar/b.txt", "b")]
 
 
 # --- files that cannot be read -------------------------------------------------------------------
