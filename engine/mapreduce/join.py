@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
+from itertools import product
 from typing import Any, ClassVar
 
-from engine.errors import UsageError
+from engine.errors import JobFailed, UsageError
 from engine.mapreduce.inputs.join_sides import Sides, sides_by_name
 from engine.mapreduce.job import Job, Pair, job_counters
 
@@ -25,8 +27,8 @@ _DETAILS = {
 class JoinJob(Job):
     """Base class of joins: set `left_input`, and define `map_left`, `map_right` and maybe `join`.
 
-    The left values of one key must fit into memory. Keys of different types never match; the job's
-    counters show the types of the keys that found no partner.
+    The left values of one key must fit into memory. Keys of different types never match, so a join
+    of text with numbers fails, as does one whose sides have no type of key in common.
 
     To join the outputs of two jobs, write them with `--format pairs`, set `records = "pairs"`, and
     give both map functions the parameters `key, value`. With `records = "auto"`, one side can be a
@@ -47,12 +49,12 @@ class JoinJob(Job):
     how: ClassVar[str] = "inner"
     """Type of the join, as in SQL: "inner", "left", "right" or "outer". The last three also keep
     values that have no partner."""
-    match_none: ClassVar[bool | None] = None
-    """Whether keys that are or contain None match each other.
+    match_none: ClassVar[bool] = False
+    """If True, missing keys match each other, as in pandas. By default they match nothing, as in
+    SQL, and `how` decides whether their values are kept.
 
-    By default they match, as in pandas, and the job prints a warning. True keeps that rule without
-    the warning. With False they match nothing, as in SQL. An empty field of CSV is not None, so
-    yield `row["user"] or None` to treat it as one.
+    A key is missing if it is None or NaN, or a tuple that contains one of these. If `records` is
+    "csv" or "auto", the key "" is missing too, since that is what an empty cell gives.
     """
 
     _engine_sides: Sides | None = None
@@ -109,8 +111,11 @@ class JoinJob(Job):
 
     def reduce(self, key: Any, values: Iterable[Any]) -> Iterator[Pair]:
         """Join each right value with each left value, in the order of the inputs."""
-        has_none = key is None or (type(key) is tuple and _contains_none(key))
-        can_match = not has_none or self.match_none is not False
+        if type(key) is str:
+            has_none = not key and self.records in ("csv", "auto")
+        else:
+            has_none = type(key) is not int and _is_missing(key)
+        can_match = not has_none or self.match_none
         lefts = [value for is_left, value in values if is_left] if can_match else []
         partners = lefts or ([None] if self.how in ("right", "outer") else [])
         has_right = False
@@ -151,8 +156,10 @@ def _needs_two_arguments(function: Callable[..., Any] | None) -> bool:
     return sum(one.default is one.empty and one.kind < one.VAR_POSITIONAL for one in others) == 2
 
 
-def _contains_none(key: tuple[Any, ...]) -> bool:
-    return None in key or any(_contains_none(item) for item in key if type(item) is tuple)
+def _is_missing(key: Any) -> bool:
+    if type(key) is tuple:
+        return any(_is_missing(item) for item in key if type(item) not in (str, int))
+    return key is None or key != key
 
 
 def _count_unmatched(job: JoinJob, side: str, key: Any, has_none: bool) -> None:
@@ -162,7 +169,7 @@ def _count_unmatched(job: JoinJob, side: str, key: Any, has_none: bool) -> None:
     """
     counters, name = job_counters(job), UNMATCHED[side]
     counters[name] = counters.get(name, 0) + 1
-    if (detail := _DETAILS.get((side, type(key)))) is None:
+    if has_none or (detail := _DETAILS.get((side, type(key)))) is None:
         detail = f"{name} with None" if has_none else f"{name} of type {_type_name(key)}"
     counters[detail] = counters.get(detail, 0) + 1
 
@@ -196,41 +203,32 @@ def set_sides(job: Job, text: str) -> None:
     vars(job)["_engine_sides"] = sides._replace(aliases=frozenset(sides.aliases))
 
 
-def join_report(job: JoinJob, counted: Mapping[str, int]) -> tuple[dict[str, int], list[str]]:
-    """Return the counters of a finished join, including those that are 0, and warnings about likely
-    mistakes, such as keys that never match."""
-    name, cls = type(job).__name__, type(job)
-    if cls.map is not JoinJob.map or cls.reduce is not JoinJob.reduce:
-        return dict(counted), []
+def join_counters(job: Job, counted: Mapping[str, int]) -> dict[str, int]:
+    """Return the counters of a finished join, including those that are 0."""
+    if type(job).map is not JoinJob.map or type(job).reduce is not JoinJob.reduce:
+        return dict(counted)
     always = ("left records", "right records", MATCHED, *UNMATCHED.values())
-    counters = dict(sorted((dict.fromkeys(always, 0) | dict(counted)).items()))
+    return dict(sorted((dict.fromkeys(always, 0) | dict(counted)).items()))
+
+
+def check_key_types(job: Job, counters: Mapping[str, int]) -> None:
+    """Raise JobFailed if the counters of a join show that keys could not match because of their
+    types: the sides have no type in common, or one has unmatched text and the other numbers."""
     left, right = (
-        [text.removeprefix(prefix) for text in counters if text.startswith(prefix)]
+        {name.removeprefix(prefix) for name in counters if name.startswith(prefix)}
         for prefix in (f"{UNMATCHED[side]} of type " for side in ("left", "right"))
     )
-    warnings = []
-    if MATCHED_NONE in counters and job.match_none is None:
-        warnings.append(
-            f"{name} has joined keys that are or contain None, which SQL would not; "
-            "set match_none = False in the job for the rule of SQL, or True to keep this one."
+    pairs = sorted(product(left, right))
+    wrong = [pair for pair in pairs if _comparable(pair[0]) != _comparable(pair[1])]
+    if counters.get(MATCHED, 0) > counters.get(MATCHED_NONE, 0) or wrong != pairs:
+        wrong = [pair for pair in wrong if set(map(_comparable, pair)) == {"str", "number"}]
+    if wrong:
+        raise JobFailed(
+            f"{type(job).__name__}: left keys of type {wrong[0][0]} cannot match right keys of "
+            f"type {wrong[0][1]}; convert them to one type in map_left and map_right."
         )
-    if counters[MATCHED] > counters.get(MATCHED_NONE, 0):
-        return counters, warnings
-    if left and right and set(left).isdisjoint(right):
-        warnings.append(
-            f"{name}: the left keys have the type {' or '.join(left[:3])} and the right ones "
-            f"{' or '.join(right[:3])}, so none of them match; "
-            "convert them to one type in map_left and map_right."
-        )
-    elif left and right:
-        warnings.append(
-            f"{name}: no left key equals a right one; if that is unintended, compare their "
-            "columns, spelling and spaces in map_left and map_right."
-        )
-    elif not counters[MATCHED]:
-        side = "right" if left else "left"
-        warnings.append(
-            f"{name}: the {side} side has no key that could match; "
-            f"if that is unintended, check its inputs and map_{side}."
-        )
-    return counters, warnings
+
+
+def _comparable(type_name: str) -> str:
+    """Return the same name for all types of numbers, since equal numbers are one key."""
+    return re.sub(r"\b(int|float|Decimal)\b", "number", type_name)

@@ -6,7 +6,7 @@ For a resumed job, it also checks that all this agrees with the journal (`finger
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from itertools import takewhile
 
@@ -120,6 +120,13 @@ class Plan(Record):
             return tuple(encode_key("integer", task) for task in self.first_tasks)
         text = dict(self.planned.extra).get("ranges", "")
         return tuple(bytes.fromhex(key) for key in text.split(",")[1:])
+
+    def check_counters(self, counters: Mapping[str, int]) -> None:
+        """Raise JobFailed if the final counters of the job show that its output is wrong."""
+        if is_join(type(self.job)):
+            from engine.mapreduce.join import check_key_types
+
+            check_key_types(self.job, counters)
 
 
 def output_format_of(request: Request, job: Job | type[Job]) -> OutputFormat:

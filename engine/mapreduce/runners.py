@@ -227,6 +227,7 @@ def _run_scheduler(environment: JobEnvironment, workers: int, lease: int) -> Job
         skip_bad=request.skip_bad,
         streams=plan.streams,
         check_inputs=check_inputs,
+        check_counters=plan.check_counters,
         has_teardown="teardown" in hooks_of(type(plan.job)),
     )
     scheduler = Scheduler(plan.recovered, scheduler_config)
@@ -274,11 +275,9 @@ def _summary_of(
     warnings += plan.handover.warnings + plan.warnings
     job_counters = result.job_counters
     if is_join(type(plan.job)):
-        from engine.mapreduce.join import JoinJob, join_report
+        from engine.mapreduce.join import join_counters
 
-        assert isinstance(plan.job, JoinJob)
-        job_counters, of_join = join_report(plan.job, job_counters)
-        warnings += tuple(of_join)
+        job_counters = join_counters(plan.job, job_counters)
     return Summary(
         monotonic() - start,
         counters["bytes"],

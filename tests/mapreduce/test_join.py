@@ -1,6 +1,7 @@
-"""`JoinJob`: the side of each file, the rule for None, counters, warnings and joined results."""
+"""`JoinJob`: the side of each file, missing keys, types of keys, counters and joined results."""
 
 import json
+import math
 import os
 import sqlite3
 from collections import Counter
@@ -12,7 +13,7 @@ from mapreduce.corpora import write, write_lines, zip_of
 from mapreduce.input_jobs import leave_killed_job
 from mapreduce.web_servers import Answer
 
-from engine.errors import UsageError
+from engine.errors import JobFailed, UsageError
 from engine.mapreduce import Job, JoinJob, client, run
 
 
@@ -226,29 +227,56 @@ def test_join_equals_that_of_sqlite(how, match_none, equals):
     database.close()
 
 
-def test_none_matches_by_default_with_a_warning():
-    result = join_keys([None, None, 1], [None, None, 1])
-    assert (len(list(result)), result.counters["matched keys with None"]) == (5, 1)
-    (warning,) = result.summary.warnings
-    assert "match_none = False" in warning
+@pytest.mark.parametrize("key", [None, math.nan, [1, [None]], [1, math.nan]])
+def test_missing_keys_match_only_on_request(key):
+    sides = [[key, key, 1]] * 2
+    assert [pair for _, pair in join_keys(*sides)] == [(2, 2)]
+    kept = {pair for _, pair in join_keys(*sides, how="outer")}
+    assert kept == {(2, 2), (0, None), (1, None), (None, 0), (None, 1)}
+    assert len(list(join_keys(*sides, match_none=True))) == 5
+
+
+def test_empty_cell_of_csv_is_a_missing_key():
+    def cells(self, row):
+        yield row["id"], row["name"]
+
+    inputs = [write_lines(["id,name", ",a", "k,b"], name) for name in ("left.csv", "right.csv")]
+    job = variant(Rows, records="csv", left_input=1, map_left=cells, map_right=cells)
+    assert list(run(job, *inputs, on="inline")) == [("k", ("b", "b"))]
+    assert list(join_keys([""], [""])) == [("", (0, 0))]
+
+
+@pytest.mark.parametrize("how", ["inner", "outer"])
+@pytest.mark.parametrize(
+    ("left", "right", "types"),
+    [
+        (["1", None], [1, None], "str .* int"),
+        ([1.5], ["1.5"], "float .* str"),
+        ([1, "2", 3], [1, 2], "str .* int"),
+        ([[1, "a"], None], [["1", "a"], None], r"\(int, str\) .* \(str, str\)"),
+    ],
+)
+def test_join_of_keys_of_different_types_fails(left, right, types, how):
+    with pytest.raises(JobFailed, match=f"left keys of type {types}; convert"):
+        join_keys(left, right, how=how, match_none=how == "outer")
+
+
+def test_join_of_different_types_on_workers_keeps_the_older_output():
+    inputs = write_lines(["[1, 0]"], "left.jsonl"), write_lines(["[1, 0]"], "right.jsonl")
+    run(Rows, *inputs, out="out", on="inline")
+    before = {path: path.read_bytes() for path in Path("out").iterdir()}
+    write_lines(['["1", 0]'], "left.jsonl")
+    with pytest.raises(JobFailed, match="cannot match"):
+        run(Rows, *inputs, out="out", workers=2, force=True)
+    assert {path: path.read_bytes() for path in Path("out").iterdir()} == before
 
 
 @pytest.mark.parametrize(
-    ("left", "right", "message"),
-    [
-        ([1, 2, None], [1.0, None], "left keys have the type int and the right ones float"),
-        ([[1, "a"]], [["1", "a"]], "the type (int, str) and the right ones (str, str)"),
-        (["001"], ["1"], "no left key equals a right one"),
-        ([], [1], "the left side has no key"),
-        ([[1, [None]]], [[1, [None]]], "has no key"),
-        ([1], [None], "the right side has no key"),
-    ],
+    ("left", "right"), [(["001"], ["1"]), ([], [1]), (["a"], [None]), ([1], [1.5])]
 )
-def test_join_without_a_match_says_why(left, right, message):
-    result = join_keys(left, right, match_none=False)
-    assert (list(result), result.counters["matched keys"]) == ([], 0)
-    (warning,) = result.summary.warnings
-    assert message in warning
+def test_join_without_a_match_is_empty(left, right):
+    result = join_keys(left, right)
+    assert (list(result), result.counters["matched keys"], result.summary.warnings) == ([], 0, ())
 
 
 # --- results of other jobs -----------------------------------------------------------------------

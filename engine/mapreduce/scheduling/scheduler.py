@@ -277,7 +277,7 @@ class Scheduler:
             self._reject_report(worker, (message.attempt,), REDUCE, message.path)
             return
         if message.skipped:
-            # Check this first: once the last output is accepted, the job can no longer fail.
+            # Check this first: once the last output is accepted, failures are ignored.
             if not self._check_skip_limit(message.skipped, message.samples):
                 self._reject_report(worker, (message.attempt,), REDUCE, message.path)
                 return
@@ -381,6 +381,11 @@ class Scheduler:
             self._outbox.delete_file(self._dropped_runs.pop(0)[1])
         job_state = self.job_state
         if job_state.reduce_done and not job_state.publishing:
+            try:
+                self.config.check_counters(job_state.job_counters())
+            except JobFailed as error:
+                self._fail(str(error))
+                return
             self._publish_ticket = self._write_journal(messages.Publishing(job_state.partitions))
         elif not job_state.publishing or not self._is_synced(self._publish_ticket):
             return

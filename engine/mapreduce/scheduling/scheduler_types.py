@@ -38,6 +38,9 @@ class SchedulerConfig(Record):
     check_inputs: Callable[[Sequence[InputNote]], None] = lambda notes: None
     """Callback that gets the workers' notes about the inputs before the first reduce task. It
     raises JobFailed or UsageError to end the job."""
+    check_counters: Callable[[Mapping[str, int]], None] = lambda counters: None
+    """Callback that gets the job's own counters before the output is published. It raises JobFailed
+    to end the job."""
     has_teardown: bool = False
     """True if the job has a `teardown` hook. It then does not end before the workers have answered
     a `TearDown`."""

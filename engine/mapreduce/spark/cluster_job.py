@@ -181,7 +181,7 @@ class SparkJob(PlanReader):
             with open(os.path.join(self._output.parts_path, LAYOUT_FILE), "rb") as file:
                 self._layout = file.read()
             return self._run_round(plan, is_first=False)
-        job_counters = state.job_counters()
+        plan.check_counters(job_counters := state.job_counters())
         totals = (*state.totals(), *([("counters", job_counters)] if job_counters else []))
         parts = [Part(*one) for one in sorted(state.outputs.values())]
         if plan.output_format.has_layout:

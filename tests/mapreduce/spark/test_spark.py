@@ -340,6 +340,14 @@ def test_join_of_csv_and_json_lines(cluster, project):
     assert compare(cluster, job("Orders"), "users.csv", "orders.jsonl").words == 18_000
 
 
+def test_join_of_text_with_numbers_publishes_nothing(cluster, project):
+    Path("users.csv").write_text("id,name\n1,a\n")
+    Path("orders.jsonl").write_text('{"user": 1, "item": "tea"}\n')
+    with pytest.raises(JobFailed, match="left keys of type str cannot match"):
+        on_spark(cluster, job("Orders"), "users.csv", "orders.jsonl")
+    assert not list(Path("spark").glob("mr-out-*"))
+
+
 def test_join_of_partitioned_parquet_with_csv_in_a_dialect(cluster, project):
     pyarrow, parquet = (import_or_skip(name, "parquet") for name in ("pyarrow", "pyarrow.parquet"))
     users = pyarrow.table({"id": ["1", "2"], "home": [{"city": "Oslo"}] * 2, "day": [1, 2]})
