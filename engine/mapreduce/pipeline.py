@@ -23,6 +23,7 @@ from engine.mapreduce.inputs.listing import find_inputs, selection_for
 from engine.mapreduce.job import Job, Loop, Pipeline
 from engine.mapreduce.loading.job_errors import JOB_EXCEPTIONS, explain_error, user_traceback
 from engine.mapreduce.loading.job_loader import absolute_job_name, create_job
+from engine.mapreduce.loading.name_checks import check_uncalled_methods
 from engine.mapreduce.loading.step_classes import STEP_MARK, Place, place_of, step_classes
 from engine.mapreduce.manifest import inputs_text
 from engine.mapreduce.outputs.output_committer import RESULT_PREFIX
@@ -44,6 +45,8 @@ def run_pipeline(
 ) -> Summary:
     """Run all steps with `run_job`, and return the summary of the whole pipeline."""
     steps = step_classes(pipeline, request.app)
+    for cls in (*steps, pipeline):  # before the first step runs
+        check_uncalled_methods(cls)
     if request.listen is not None:
         raise UsageError(
             f"{pipeline.__name__} has several steps, and workers that join work for one job; "

@@ -457,6 +457,10 @@ def _create_checked_job(
         from engine.mapreduce.loading.job_errors import check_job
 
         check_job(job)
+    if app not in BUILT_IN:
+        from engine.mapreduce.loading.name_checks import check_uncalled_methods
+
+        check_uncalled_methods(cls)
     output_format_of(request, job).check(job)
     return job
 

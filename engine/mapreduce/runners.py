@@ -268,10 +268,6 @@ def _summary_of(
         from engine.mapreduce.outputs.output_notes import output_warnings
 
         warnings += tuple(output_warnings(notes))
-    if plan.request.app not in BUILT_IN:
-        from engine.mapreduce.loading.name_checks import unmarked_hooks
-
-        warnings += tuple(f"{text}." for text in unmarked_hooks(type(plan.job)))
     warnings += plan.handover.warnings + plan.warnings
     job_counters = result.job_counters
     if is_join(type(plan.job)):

@@ -23,7 +23,7 @@ from engine.mapreduce.job import (
     takes_batches,
 )
 from engine.mapreduce.loading.job_sources import APPS_FOLDER, ENGINE_FOLDER, is_user_file
-from engine.mapreduce.loading.name_checks import check_names, unmarked_hooks
+from engine.mapreduce.loading.name_checks import check_names
 
 if TYPE_CHECKING:  # its import takes too long for small jobs
     from traceback import FrameSummary, TracebackException
@@ -138,9 +138,7 @@ def explain_error(job: Job, method: str, subject: str, error: BaseException, lin
     where += f", in {method}"
     if subject:
         where += f", for {subject}"
-    hints = unmarked_hooks(type(job)) if isinstance(error, AttributeError | TypeError) else ()
-    cause = "; ".join((describe_cause(method, error), *hints))
-    return f"{where}: {cause}"
+    return f"{where}: {describe_cause(method, error)}"
 
 
 def describe_cause(method: str, error: BaseException) -> str:

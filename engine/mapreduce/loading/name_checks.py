@@ -1,5 +1,5 @@
-"""Errors and warnings about a job's methods and attributes that do not do what their names suggest,
-such as a method `mapper` from mrjob, or a `setup` without `@hook`."""
+"""Errors for a job's methods and attributes that do not do what their names suggest, such as a
+method `mapper` from mrjob, or a `setup` without `@hook`."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from types import FunctionType
 
 from engine.errors import UsageError
 from engine.mapreduce.job import HOOKS, Job, hooks_of, is_marked, own_members
-from engine.mapreduce.loading.code_references import nested_code
+from engine.mapreduce.loading.code_references import nested_code, references_of
 
 _ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR")
+_CODE = (FunctionType, staticmethod, classmethod, property)
 _SETUP, _TEARDOWN = "name it setup, with @hook", "name it teardown, with @hook"
 _STREAM = "run commands with the job `stream`"
 FOREIGN_NAMES = {
@@ -111,18 +112,41 @@ def _functions_of(member: object) -> Iterator[FunctionType]:
                 yield from _functions_of(function)
 
 
-def unmarked_hooks(cls: type[Job]) -> Iterator[str]:
-    """Yield a warning for each method of a job that neither engine nor the job's methods call,
-    because it has the name of a hook but lacks `@hook`, or has a name from mrjob or Hadoop."""
-    members = dict(reversed(own_members(cls)))
-    for name, member in members.items():
+def check_uncalled_methods(cls: type[Job]) -> None:
+    """Raise UsageError if neither engine nor the job's code calls a method that has the name of a
+    hook but lacks `@hook`, or that has a name from mrjob or Hadoop."""
+    for name, member in dict(reversed(own_members(cls))).items():
         advice = _foreign_advice(name, member)
         if not (advice or name in HOOKS) or name in hooks_of(cls):
             continue
-        has_alias = sum(other is member for other in members.values()) > 1
-        if not callable(getattr(cls, name)) or has_alias or _is_read(cls, name):
+        if not callable(getattr(cls, name)) or _is_used(cls, name):
             continue
         if advice:
-            yield f"{cls.__name__}.{name} is not called, unlike in mrjob or Hadoop; {advice}"
-        else:
-            yield f"{cls.__name__}.{name} is not called unless it has @hook, from engine.mapreduce"
+            raise UsageError(
+                f"{cls.__name__}.{name} is never called, unlike in mrjob or Hadoop; {advice}."
+            )
+        raise UsageError(
+            f"{cls.__name__}.{name} is never called; mark it with @hook, from engine.mapreduce, or "
+            "rename it."
+        )
+
+
+def _is_used(cls: type[Job], name: str) -> bool:
+    """Return whether the code of a job refers to its method `name`, or has it under another name.
+
+    The method's own body does not count, since it may call `super().setup()` or `django.setup()`.
+    """
+    from engine.mapreduce.loading.reachable import Reachable
+
+    packages = {base.__module__.partition(".")[0] for base in cls.__mro__} - {"engine", "builtins"}
+    reached, members = Reachable([(cls.__name__, cls)], packages), own_members(cls)
+    own, others = set[FunctionType](), set[FunctionType]()
+    for key, value in (*members, *(one for one in reached.variables if type(one[1]) in _CODE)):
+        (own if key.rpartition(".")[2] == name else others).update(_functions_of(value))
+    method = getattr(cls, name)
+    if getattr(method, "__func__", method) in list(others):
+        return True
+    names, texts = reached.names, reached.texts
+    if any(name in references_of(one.__code__).names for one in own):
+        names = {found for one in others - own for found in references_of(one.__code__).names}
+    return name in names or (name in texts and not {"getattr", "methodcaller"}.isdisjoint(names))

@@ -272,17 +272,16 @@ class Lines(Job):
         ("setup", lambda self, context: 0, "@hook"),
     ],
 )
-def test_unused_method_of_mrjob_or_hadoop_has_one_warning(name, method, advice):
-    lines, warnings = output(subclass(Lines, **{name: method}))
-    assert (lines, warnings.count(f"Own.{name} is not called")) == (["lines 1"], 1)
-    assert advice in warnings
+@pytest.mark.parametrize("base", [Lines, WordCount])
+def test_unused_method_of_mrjob_or_hadoop_is_refused(name, method, advice, base):
+    with pytest.raises(UsageError, match=f"Own.{name} is never called.*{advice}"):
+        output(subclass(base, **{name: method}))
 
 
-def test_unused_method_of_any_step_has_a_warning():
-    first = subclass(Lines, combiner=lambda *_: 0)
-    second = subclass(Job, reduce=Sum(), mapper_final=lambda self: 0)
-    lines, warnings = output(subclass(Pipeline, steps=[first, second]))
-    assert (lines, warnings.count("is not called")) == (["lines 1"], 2)
+def test_unused_method_of_a_later_step_is_refused_before_the_first_runs():
+    steps = [subclass(Lines, map=lambda *_: 1 / 0), subclass(Job, mapper_final=lambda self: 0)]
+    with pytest.raises(UsageError, match="mapper_final is never called"):
+        output(subclass(Pipeline, steps=steps))
 
 
 @pytest.mark.parametrize(
@@ -339,8 +338,61 @@ def test_methods_that_the_job_uses_itself_are_left_alone():
     assert output(Own) == (["lines 1"], "")
 
 
-def test_unmarked_hook_is_not_called_and_has_a_warning():
-    job = subclass(Lines, setup=lambda self: 1 / 0)
-    assert "Own.setup is not called unless it has @hook" in output(job)[1]
-    with pytest.raises(JobFailed, match=r"no attribute 'model'; Own\.setup .*@hook"):
-        output(subclass(job, map=lambda self, document, line: self.model))
+def prepare(job):
+    job.setup()
+
+
+class Preparer:
+    def __call__(self, job):
+        prepare(job)
+
+
+def passing_on(method):
+    return lambda *arguments: method(*arguments)
+
+
+PREPARERS, PREPARER = {"all": lambda job: job.setup()}, Preparer()
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        prepare,
+        lambda job: prepare(job),
+        lambda job: PREPARER(job),
+        lambda job: PREPARERS["all"](job),
+        lambda job: getattr(job, "setup")(),  # noqa: B009
+    ],
+)
+def test_method_that_a_base_class_or_helper_calls_is_left_alone(call):
+    class Base(Job):
+        def map(self, document, line):
+            call(self)
+            yield "ready", self.ready
+
+    assert output(subclass(Base, setup=lambda self: vars(self).update(ready=1)))[0] == ["ready 1"]
+
+
+def test_method_that_is_wrapped_under_another_name_is_left_alone():
+    class Own(Lines):
+        def reducer(self, key, values):
+            yield key, 7
+
+        reduce = passing_on(reducer)
+
+    assert output(Own) == (["lines 7"], "")
+
+
+@pytest.mark.parametrize("name", ["setup", "teardown", "start_split", "end_split"])
+def test_unmarked_hook_is_refused(name):
+    with pytest.raises(UsageError, match=f"Own.{name} is never called; mark it with @hook"):
+        output(subclass(Lines, **{name: lambda self: 0}))
+
+
+def test_unmarked_hook_that_only_calls_its_namesake_is_refused():
+    class Own(subclass(Lines, setup=lambda self: 0)):
+        def setup(self):
+            super().setup()
+
+    with pytest.raises(UsageError, match="setup is never called"):
+        output(Own)
