@@ -201,7 +201,8 @@ class Job:
 
     * CSV has all columns as text by default. In a column of another type, only an empty field is
       null. An unnamed last column is only in the batches in which it has a value.
-    * JSON lines require this attribute. A missing field is null, with a warning if no line has it.
+    * JSON lines require this attribute. A missing field is null. If no line has it, the job fails
+      unless it has `--skip-unreadable`.
     * Parquet keeps its own types by default. Only `string_view` and `binary_view` become `string`
       and `binary`, since few functions of pyarrow take views.
     * "lines", "files" and "fixed" have one column: `line`, `text` or `record`.

@@ -13,7 +13,7 @@ from engine.mapreduce.handover import hand_to_local_workers, hand_to_new_process
 from engine.mapreduce.inputs import chunk_files
 from engine.mapreduce.inputs.document_counts import document_counts, named_documents, skip_warnings
 from engine.mapreduce.inputs.file_types import SKIPPABLE, resume_advice
-from engine.mapreduce.inputs.input_warnings import check_inputs, input_warnings
+from engine.mapreduce.inputs.input_warnings import check_inputs
 from engine.mapreduce.job import hooks_of, is_join, is_map_only
 from engine.mapreduce.loading.job_loader import find_job_class, is_native
 from engine.mapreduce.loading.step_classes import place_of
@@ -261,7 +261,7 @@ def _summary_of(
     """Return the summary of a successful job; `peak` is the largest memory of a worker."""
     counters = dict(result.counters)
     attempts = {name: counters.get(name, 0) for name in ATTEMPT_OUTCOMES}
-    warnings = (*plan.inputs.warnings(), *input_warnings(result.notes))
+    warnings = tuple(plan.inputs.warnings())
     input_notes = (*plan.inputs.notes, *result.notes)
     warnings += tuple(skip_warnings(input_notes))
     if notes := counters.get("notes"):

@@ -98,9 +98,12 @@ def test_wrong_batch_columns_are_refused(columns, sentence):
         rows("a.csv", b"n\n1\n", columns)
 
 
-def test_field_that_no_json_line_has_gives_a_warning(capsys):
-    rows("a.jsonl", b'{"N": 1}\n{"m": 2}\n', {"m": int, "n": int})
-    assert "no JSON line has a value for 'n'" in capsys.readouterr().err
+def test_field_that_no_json_line_has_is_refused():
+    data, columns = b'{"N": "n"}\n{"m": null}\n', {"m": int, "n": int}
+    with pytest.raises(JobFailed, match="No JSON record has the field 'n'"):
+        rows("a.jsonl", data, columns)
+    assert rows("a.jsonl", data, columns, skip_unreadable=True) == [{"m": None, "n": None}] * 2
+    assert rows("a.jsonl", data, {"m": int}) == [{"m": None}] * 2
 
 
 def test_wrong_type_is_refused_before_workers_get_it():

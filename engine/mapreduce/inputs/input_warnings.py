@@ -1,4 +1,4 @@
-"""Turns the `InputNote`s that workers report about a job's inputs into warnings and errors."""
+"""Turns the `InputNote`s that workers report about a job's inputs into errors."""
 
 from __future__ import annotations
 
@@ -20,16 +20,8 @@ Its `path` is `FIELD_FOUND` or `GROUP_FOUND`, a space, and the field's name. Its
 document.
 """
 BATCH_FIELD = "batch field"
-"""Kind of the `InputNote` that counts the non-null values of one column of `batch_columns` in JSON
-input. Its `path` is the column's name."""
-
-
-def input_warnings(notes: Iterable[InputNote]) -> list[str]:
-    """Return the warnings about a job's inputs. `notes` has the `InputNote`s of all map tasks, in
-    the order of the input."""
-    columns = _by_kind(notes)[BATCH_FIELD]
-    empty = [name for name, note in columns.items() if name and not note.amount][:1]
-    return [f"no JSON line has a value for {one!r}; check it in batch_columns." for one in empty]
+"""Kind of the `InputNote` that counts the blocks of JSON records which have one column of
+`batch_columns`. Its `path` is the column's name."""
 
 
 def check_inputs(notes: Iterable[InputNote]) -> None:
@@ -49,6 +41,12 @@ def check_inputs(notes: Iterable[InputNote]) -> None:
                     f"{seen.subject} has {seen.names}; correct {flag}"
                     f"{', or accept an empty result with --skip-unreadable' if can_go_on else ''}."
                 )
+    for name, count in by_kind[BATCH_FIELD].items():
+        if name and not count.amount:
+            raise JobFailed(
+                f"No JSON record has the field {name!r}; correct batch_columns, or accept a column "
+                "of nulls with --skip-unreadable."
+            )
 
 
 def _by_kind(notes: Iterable[InputNote]) -> dict[str, dict[str, InputNote]]:
@@ -67,7 +65,7 @@ def add_notes(first: InputNote | None, note: InputNote) -> InputNote:
 
 
 def _documents(notes: dict[str, InputNote], limit: int) -> tuple[list[InputNote], int]:
-    """Choose the documents that a warning names. Return at most `limit` of the `notes` that have a
+    """Choose the documents that a message names. Return at most `limit` of the `notes` that have a
     document's path, and the number of further documents with the same problem."""
     named = [note for note in notes.values() if note.path]
     unnamed = notes[""].amount if "" in notes else 0

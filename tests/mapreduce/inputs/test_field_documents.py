@@ -13,7 +13,7 @@ from engine.mapreduce.execution.input_report import InputReport
 from engine.mapreduce.inputs.blocks import Reading
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import InputFile, file_identity
-from engine.mapreduce.inputs.input_warnings import check_inputs, input_warnings
+from engine.mapreduce.inputs.input_warnings import check_inputs
 from engine.mapreduce.inputs.task_input import read_whole
 
 LINES = """{"text": "a", "g": 1.50}
@@ -24,7 +24,7 @@ LINES = """{"text": "a", "g": 1.50}
 
 
 def read(path, group):
-    """Return (text, group) of each document, and the warnings."""
+    """Return (text, group) of each document."""
     documents = DocumentReader(Reading("auto", field="text", group_field=group))
     report, found = InputReport(documents, 1), []
     for block in read_whole(documents, InputFile(path, file_identity(path)), "", 1 << 20):
@@ -33,20 +33,19 @@ def read(path, group):
         texts = (text[start : end - 2].decode() for start, end in pairwise([0, *ends]))
         found += zip(texts, groups, strict=True)
     check_inputs(report.notes())
-    return found, input_warnings(report.notes())
+    return found
 
 
 @pytest.mark.parametrize("bad", ["", "bad\n"])
 def test_json_values_are_written_as_in_the_file(bad):
-    found, warnings = read(write("a.jsonl", bad + LINES), "g")
+    found = read(write("a.jsonl", bad + LINES), "g")
     assert found == [("a", "1.50"), ("b\n\nc", "true"), ("", "")]
-    assert not warnings
 
 
 def test_csv_column_and_partition_column():
     path = write("day=1/a.csv", "text,g\na,x\nb,\n")
-    assert read(path, "g") == ([("a", "x"), ("b", "")], [])
-    assert read(path, "day") == ([("a", "1"), ("b", "1")], [])
+    assert read(path, "g") == [("a", "x"), ("b", "")]
+    assert read(path, "day") == [("a", "1"), ("b", "1")]
 
 
 @pytest.mark.parametrize(
@@ -55,7 +54,7 @@ def test_csv_column_and_partition_column():
 )
 def test_parquet_values(value, label):
     write("a.parquet", parquet_of({"text": [None, "a", "b"], "g": [value, value, None]}))
-    assert read("a.parquet", "g")[0] == [("a", label), ("b", "")]
+    assert read("a.parquet", "g") == [("a", label), ("b", "")]
 
 
 @pytest.mark.parametrize("name", ["a.jsonl", "a.parquet"])
@@ -69,8 +68,8 @@ def test_several_values_are_refused_unless_they_are_chosen_or_joined(name):
     write(name, json_lines(rows) if name == "a.jsonl" else parquet_of(columns))
     with pytest.raises(JobFailed, match=r"(line|row) 3 of .* several values.* `--by 'g\[\]'`"):
         read(name, "g")
-    assert read(name, "g.0") == ([("a", "x, y"), ("b", "x")], [])
-    assert read(name, "g[]") == ([("a", "x, y"), ("b", "x, z")], [])
+    assert read(name, "g.0") == [("a", "x, y"), ("b", "x")]
+    assert read(name, "g[]") == [("a", "x, y"), ("b", "x, z")]
 
 
 def test_object_cannot_name_a_group():

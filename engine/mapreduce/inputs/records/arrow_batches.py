@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import csv
 import json
+import re
 from collections.abc import Callable, Mapping, Sequence
 from io import StringIO
 from typing import Any
@@ -54,7 +55,9 @@ class BatchReader:
         read = getattr(self, f"_read_{block.document.format}".replace("-", "_"), self._read_records)
         table, indexes = read(reader, block, types, on_unreadable)
         for name in types if block.document.format in ("jsonl", "json") and indexes else ():
-            reader.reading.note(InputNote(BATCH_FIELD, name, len(table) - table[name].null_count))
+            is_fine = table[name].null_count < len(table) or _has_key(block, name)
+            is_fine |= reader.reading.selection.skips_unreadable
+            reader.reading.note(InputNote(BATCH_FIELD, name, int(is_fine)))
         for name, value in partitions.items():
             if name not in table.schema.names and (name in self._types or not self._types):
                 column = pa.repeat(pa.scalar(value, pa.string()), len(indexes))
@@ -182,6 +185,12 @@ class BatchReader:
                 f"{self._job}: the column {name!r} of {block.document.path} cannot be read as "
                 f"{kind} ({error}); change its type in batch_columns."
             ) from error
+
+
+def _has_key(block: Block, name: str) -> bool:
+    """Return whether a block of JSON has a key, even if all its values are null."""
+    spellings = {json.dumps(name, ensure_ascii=escapes).encode() for escapes in (True, False)}
+    return any(re.search(re.escape(key) + rb"\s*:", block.data) for key in spellings)
 
 
 def table_of_list(records: list[Any], format_name: str, wanted: set[str]) -> Any:
