@@ -55,7 +55,8 @@ class Records:
     * `map_batch` gets the typed columns of a table, the fields of a list of dicts, or else the
       columns that `records` would give. In a list, `NaT` and `pandas.NA` are null, and so is NaN
       except among numbers.
-    * Built-in jobs read a list of texts as lines. To read rows, they need the option `field`.
+    * For `wordcount`, `index` and `grep`, each text of a list is a record, so no n-gram spans two.
+      To read rows, they need the option `field`. `sort` and `stream` take a list of lines.
     * `document` is "input-1" for the first input. A join must name its left input by position.
     * The data is saved in `scratch`, or else beside the output, for as long as the job runs or can
       be resumed. `resume` needs equal data.

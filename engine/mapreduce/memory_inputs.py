@@ -47,7 +47,8 @@ def saved_inputs(
             for (index, one), number in zip(enumerate(some), numbers, strict=False):
                 if not isinstance(one, str):
                     readers = _readers_of(request, position)
-                    some[index] = _save(folder, parts_of(one.data, f"input-{number}", readers))
+                    parts = parts_of(one.data, f"input-{number}", readers, dict(request.options))
+                    some[index] = _save(folder, parts)
         yield names
         can_resume = False
     except EngineError as error:

@@ -3,13 +3,14 @@
 The data is divided into several files, called parts, so that it makes several tasks. The files
 depend only on the data. `inputs.records.memory_records` reads them.
 
-A built-in job gets lines, JSON lines or Parquet. Any other job gets files `*.engine-list`, which
-have pairs with the key None, or `*.engine-table`, each an Arrow IPC stream of one batch.
+A built-in job gets texts as files `*.engine-texts`, or else lines, JSON lines or Parquet. Any other
+job gets files `*.engine-list`, which have pairs with the key None, or `*.engine-table`, each an
+Arrow IPC stream of one batch.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from io import BytesIO
 from typing import Any
@@ -17,8 +18,15 @@ from typing import Any
 from engine.errors import UsageError
 from engine.extras import install_advice
 from engine.kernels.shuffle_values import is_instance
-from engine.mapreduce.inputs.records.record_formats import MEMORY_LIST, MEMORY_TABLE
-from engine.mapreduce.job import Job, has_method
+from engine.mapreduce.apps.text_job import NOT_SET, TextJob
+from engine.mapreduce.inputs.records.memory_records import encode_texts
+from engine.mapreduce.inputs.records.record_formats import (
+    MEMORY_LIST,
+    MEMORY_SUFFIXES,
+    MEMORY_TABLE,
+    MEMORY_TEXTS,
+)
+from engine.mapreduce.job import Job, class_settings, has_method
 from engine.mapreduce.outputs.pair_files import pair_encoder
 
 PARTS = 32
@@ -30,11 +38,13 @@ Parts = Iterator[tuple[int, bytes]]
 """For each file into which an input is divided: the index of its first record, and its bytes."""
 
 
-def parts_of(data: Any, name: str, readers: list[type[Job]]) -> Iterator[tuple[str, bytes]]:
+def parts_of(
+    data: Any, name: str, readers: list[type[Job]], options: Mapping[str, str]
+) -> Iterator[tuple[str, bytes]]:
     """Encode a list or a table as one or more files, and yield the name and the content of each.
 
-    `readers` are the job classes that will read them. Raises UsageError for data that cannot be
-    encoded.
+    `readers` are the job classes that will read them, and `options` those of the run. Raises
+    UsageError for data that cannot be encoded.
     """
     modules = [base.__module__ for job in readers for base in job.__mro__]
     is_built_in = any(module.startswith(f"{__package__}.apps.") for module in modules)
@@ -50,18 +60,40 @@ def parts_of(data: Any, name: str, readers: list[type[Job]]) -> Iterator[tuple[s
         from engine.mapreduce.outputs.output_rows import json_bytes
 
         suffix, parts = "jsonl", _list_parts(data, name, json_bytes)
+    elif any(_takes_texts(job, options) for job in readers):
+        suffix, parts = MEMORY_TEXTS, _text_parts(data, name)
     else:
-        suffix, parts = "txt", _list_parts(data, name, _line_of)
-    if is_built_in:  # one file, since the job may number the lines of a document
-        yield f"{name}.{suffix}", b"".join(content for _, content in parts)
-    else:
+        sorts = any(job.native == "sort" for job in readers)
+        suffix, parts = "txt", _list_parts(data, name, partial(_line_of, must_be_one=sorts))
+    if f".{suffix}" in MEMORY_SUFFIXES:
         yield from ((f"{name}.{first:012}.{suffix}", content) for first, content in parts)
+    else:  # one file, since its name is that of the document
+        yield f"{name}.{suffix}", b"".join(content for _, content in parts)
 
 
-def _line_of(text: Any) -> bytes:
+def _takes_texts(job: type[Job], options: Mapping[str, str]) -> bool:
+    """Return whether a job is `wordcount`, `index` or `grep` without the option `field`."""
+    settings = {**job.options, **class_settings(job), **options}
+    return issubclass(job, TextJob) and settings.get("field", NOT_SET) == NOT_SET
+
+
+def _text_parts(texts: list[Any], name: str) -> Parts:
+    try:
+        step = len(texts) * PART_BYTES // (sum(map(len, texts)) + 1) or 1
+        for first in range(0, len(texts) or 1, step):
+            yield first, encode_texts(texts[first : first + step])
+    except TypeError, ValueError:
+        list(_list_parts(texts, name, _line_of))  # raises an error that names the record
+        raise
+
+
+def _line_of(text: Any, *, must_be_one: bool = False) -> bytes:
     if not isinstance(text, str):
         raise TypeError("a built-in job takes texts, or dicts and the option `field`")
-    return text.removesuffix("\n").encode()
+    line = text.removesuffix("\n")
+    if must_be_one and "\n" in line:
+        raise ValueError("sort takes lines, and this text has several")
+    return line.encode()
 
 
 def _list_parts(items: list[Any], name: str, encode: Callable[[Any], bytes]) -> Parts:

@@ -103,7 +103,7 @@ def _has_usual_flags(request: Request) -> bool:
     usual = not any(rest) and all(value is None for value in unset)
     usual = usual and all(name in ("fold_case", "words") for name, _ in request.options)
     usual = usual and dict(request.options).get("words") not in BOUNDARY_RULES
-    return usual and not logs_progress and not request.spark_settings
+    return usual and not (logs_progress or request.spark_settings or request.has_memory_inputs)
 
 
 def _is_plain_file(entry: InputFile) -> bool:

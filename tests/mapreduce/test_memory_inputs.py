@@ -1,5 +1,6 @@
 """Lists and tables in memory as the inputs of `run`."""
 
+import json
 import os
 import signal
 import sys
@@ -13,7 +14,8 @@ from support import import_or_skip
 from support import run as run_command
 
 from engine.errors import JobFailed, NotFoundError, RefusedError, UsageError
-from engine.mapreduce import Job, JoinJob, Pipeline, Records, Sum, run
+from engine.mapreduce import Job, JoinJob, Pipeline, Records, Sum, memory_parts, run
+from engine.mapreduce.apps.wordcount import WordCount
 
 pa = import_or_skip("pyarrow", "parquet")
 np, pd, pl = (import_or_skip(name, "test-extras") for name in ("numpy", "pandas", "polars"))
@@ -111,6 +113,71 @@ def test_built_in_jobs_take_texts_and_fields():
     assert inline("wordcount", Records(["to be", "be"])) == wanted
     for data in (rows, pd.DataFrame(rows)):
         assert inline("wordcount", data, options={"field": "text"}) == wanted
+
+
+class OwnWords(WordCount):
+    def map(self, document, text):
+        yield from super().map(document, text)
+
+
+BOOK = "x\n*** START OF THE PROJECT GUTENBERG EBOOK A ***\nits text\n"
+TEXTS = [
+    *("%PDF-1.4 <html> \0", "a cat sat", "the _dog", "ran_ off\n", "", "two\nlines\n\nand more"),
+    *("Größe\r\nzählt", BOOK + "*** END OF THE PROJECT GUTENBERG EBOOK A ***\ny", "last one"),
+]
+
+
+@pytest.mark.parametrize(
+    ("job", "options"),
+    [
+        ("wordcount", {}),
+        ("wordcount", {"ngram": 2}),
+        ("wordcount", {"ngram": "1-3", "words": "prose", "extract": True}),
+        ("wordcount", {"ngram": 2, "word_pattern": r"\S+"}),
+        ("wordcount", {"strip_gutenberg": True}),
+        (OwnWords, {"ngram": 2}),
+        ("index", {}),
+        ("index", {"ngram": 2}),
+        ("grep", {"pattern": "lines"}),
+        ("grep", {"pattern": r"^\w+$"}),
+    ],
+)
+def test_texts_are_records_as_in_a_file(job, options, monkeypatch):
+    Path("input-1").write_text("".join(json.dumps({"text": text}) + "\n" for text in TEXTS))
+    wanted = inline(job, "input-1", options=options | {"field": "text"})
+    assert inline(job, Records(TEXTS), options=options) == wanted != []
+    monkeypatch.setattr(memory_parts, "PART_BYTES", 20)
+    assert inline(job, Records(TEXTS), options=options, on="", workers=2) == wanted
+
+
+@pytest.mark.parametrize("words", ["marks", "prose"])
+def test_texts_beside_a_file_and_in_large_numbers(words):
+    Path("a.txt").write_text("one\ntwo")
+    options = {"ngram": 2, "words": words}
+    result = run("wordcount", "a.txt", Records(["a b " * 500] * 5000), options=options)
+    assert dict(result) == {"one two": 1, "a b": 500 * 5000, "b a": 499 * 5000}
+    assert result.summary.notes["documents"]["text"]["read"] == 5001
+    assert inline("wordcount", Records([]), options=options) == []
+
+
+def test_text_that_fills_a_task_is_counted():
+    assert inline("wordcount", Records(["a " * (9 << 20), "b"])) == [("a", 9 << 20), ("b", 1)]
+
+
+@pytest.mark.parametrize("item", [None, b"b", "\ud800"])
+def test_item_that_is_no_text_is_named(item):
+    with pytest.raises(UsageError, match="at index 1 of input-1"):
+        inline("wordcount", Records(["a", item]))
+
+
+def test_sort_refuses_a_text_of_several_lines():
+    assert inline("sort", Records(["b\n", "a"])) == [("a", None), ("b", None)]
+    with pytest.raises(UsageError, match=r"index 1 .* this text has several"):
+        inline("sort", Records(["b", "c\na"]))
+
+
+def test_field_is_read_from_lines_of_json():
+    assert inline("wordcount", Records(['{"t": "a"}']), options={"field": "t"}) == [("a", 1)]
 
 
 class Totals(Job):

@@ -38,11 +38,11 @@ class Grep(TextJob):
         self._search = re.compile(search_pattern(self)).search
 
     def map(self, document: str, record: str) -> Iterator[Pair]:
-        """Yield (document, line) if the line matches. With `--field`, a record may have several
-        lines, and each is tested."""
+        """Yield (document, line) if the line matches. A text of `--field` or from memory may have
+        several lines, and each is tested."""
         if type(record) is not str:
             self._engine_check_text(record)
-        if not self._engine_has_field:
+        if not self._engine_has_field and ("\n" not in record or self.records != "lines"):
             if self._search(record):
                 yield document, record
             return

@@ -8,7 +8,7 @@ from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_warnings import add_notes
-from engine.mapreduce.inputs.records.record_formats import FORMATS, MEMORY_LIST, MEMORY_TABLE, TEXT
+from engine.mapreduce.inputs.records.record_formats import FORMATS, MEMORY_FORMATS, TEXT
 from engine.mapreduce.messages import InputNote
 from engine.static_typing import Any
 
@@ -48,7 +48,7 @@ class InputReport:
         if len(self.samples) < SAMPLES_MAX:
             reader = self._documents.reader(block.document.format)
             place = reader.place(block, reader.position(block, index))
-            is_in_memory = block.document.format in (MEMORY_LIST, MEMORY_TABLE)
+            is_in_memory = block.document.format in MEMORY_FORMATS
             name = block.document.name if is_in_memory else block.document.path
             sentence = f"{name}: record at {place}: {reason}"[:500]
             self.samples.append(f"{sentence} ({_record_text(record)})")

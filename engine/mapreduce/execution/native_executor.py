@@ -20,6 +20,7 @@ from engine.mapreduce.execution.executor import (
 )
 from engine.mapreduce.execution.field_text import field_text
 from engine.mapreduce.inputs.blocks import Block
+from engine.mapreduce.inputs.records.record_formats import MEMORY_SUFFIXES
 from engine.mapreduce.job import Job
 from engine.mapreduce.messages import JobConfig, Map, Reduce
 from engine.mapreduce.outputs.output_formats import OutputFormat
@@ -95,6 +96,8 @@ class NativeExecutor(CountExecutor):
         reading = self.documents.reading
         if not isinstance(table, WordTable) or reading.field or reading.drops_colours:
             return False
+        if path.endswith(MEMORY_SUFFIXES):
+            return False
         position, is_malformed = task.start, False
         try:
             while True:
@@ -115,7 +118,7 @@ class NativeExecutor(CountExecutor):
     def _text_of(self, block: Block) -> bytes:
         """Return the text to count in a block: all of it, or with `--field` the text of that field
         in its records."""
-        if self.documents.reading.field:
+        if self.documents.has_field(block):
             reader = self.documents.reader(block.document.format)
             return field_text(self.job, reader, block, self._report, b"\n\n")[0]
         return block.data

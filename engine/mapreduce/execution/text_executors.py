@@ -119,12 +119,12 @@ class IndexExecutor(_TextExecutor):
                 self._add(self._words.add, self._text_of(block))
                 return
             self._finder.path = block.document.path
-            text = self._text_of(block, b"\n\n") if self.documents.reading.field else block.data
+            text = self._text_of(block, b"\n\n") if self.documents.has_field(block) else block.data
             for tokens in self._finder.terms(text, block.context):
                 self._add(self._words.add_tokens, tokens)
         except WordTooLong as error:
             raise word_too_long(block.document.path, block.offset + error.offset) from error
-        if not self.documents.reading.field:
+        if not self.documents.has_field(block):
             self._records += count_lines(text[block.context :])
 
     def _add(self, add: Callable[[bytes, int], int], text: bytes) -> None:

@@ -159,7 +159,7 @@ class TokenExecutor(CountExecutor):
         finder = self._finder
         finder.path = block.document.path
         try:
-            if self.documents.reading.field:
+            if self.documents.has_field(block):
                 self._read_records(task, block)
             else:
                 self._read_text(task, block)
@@ -196,6 +196,7 @@ class TokenExecutor(CountExecutor):
             record = block.document._replace(path=f"{block.document.path}#{start}")
             self._read_text(task, block._replace(document=record, data=text, offset=1))
             return
+        self._end_document()
         documents = self._finder.tokens(text, ends)
         if values is None:
             self._add_documents(self._group_of(task, block), documents)

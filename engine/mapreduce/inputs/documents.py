@@ -43,6 +43,7 @@ from engine.mapreduce.inputs.records.record_formats import (
     FORMATS,
     LINES,
     MEMORY_SUFFIXES,
+    MEMORY_TEXTS,
     RAW,
     RECORD_BYTES_MAX,
     TEXT,
@@ -108,6 +109,10 @@ class DocumentReader:
                 reader = PartitionedReader(reader)
             self._readers[name] = reader
         return self._readers[name]
+
+    def has_field(self, block: Block) -> bool:
+        """Return whether the job reads one field of each record of a block."""
+        return bool(self.reading.field) or block.document.format == MEMORY_TEXTS
 
     def format_of(self, name: str, head: bytes) -> str:
         """Return the record format, such as "csv", in which the job reads a document with this

@@ -105,7 +105,7 @@ class TaskInput:
         for the job's summary."""
         counts: dict[str, int] = {}
         for block in blocks:
-            if not block.offset and block.size:
+            if not block.offset and block.size and not self.documents.has_field(block):
                 kind = block.document.kind
                 counts[kind] = counts.get(kind, 0) + 1
             yield self.documents.texts.prepare(block)

@@ -7,12 +7,16 @@ first record in the whole list or table.
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Iterator, Sequence
+from itertools import accumulate
 from typing import Any, BinaryIO
 
 from engine.errors import JobFailed, UsageError
-from engine.mapreduce.inputs.blocks import Block, Document, OnUnreadable, RecordReader
+from engine.mapreduce.inputs.blocks import Block, Document, OnUnreadable, Reading, RecordReader
 from engine.mapreduce.inputs.decoding.source import Source
+from engine.mapreduce.inputs.document_counts import PLAIN
+from engine.mapreduce.inputs.records.field_reader import BLANK_LINE, Extracted, FieldReader
 from engine.mapreduce.inputs.records.parquet_records import batch_of, readable_rows
 from engine.mapreduce.outputs.pair_files import decode_pairs
 from engine.mapreduce.outputs.parquet_values import ON_CUT
@@ -67,6 +71,37 @@ class ListReader(_PartReader):
             raise JobFailed(f"{block.document.name} cannot be read: {error}.") from error
         self._check_pairs(block, records)
         return records
+
+
+class TextsReader(_PartReader, FieldReader):
+    """Reader of a file with part of the user's list of texts, for `wordcount`, `index` and `grep`.
+
+    Each text is the only field of a record. So the job treats it as it treats `--field` in a file,
+    although it lacks that option.
+    """
+
+    record_kind = PLAIN
+
+    def __init__(self, reading: Reading) -> None:
+        if reading.field:
+            raise UsageError("Texts in memory have no fields; pass a list of dicts or a table.")
+        super().__init__(reading._replace(field="text"))
+
+    def extract(self, block: Block, name: str, separator: bytes, as_label: bool) -> Extracted:
+        """Return the texts of a block. Each is followed by a blank line, which is as good as any
+        `separator`."""
+        end = int.from_bytes(block.data[:8])
+        sizes = array("Q", block.data[end:])
+        ends = array("Q", accumulate(map(len(BLANK_LINE).__add__, sizes)))
+        return block.data[8:end], memoryview(ends), 0, sizes.count(0)
+
+
+def encode_texts(texts: list[str]) -> bytes:
+    """Return the file for a `TextsReader`: the offset of the texts' sizes, the texts, and their
+    sizes. Raises TypeError or ValueError if an item is not valid text."""
+    encoded = list(map(str.encode, texts))
+    text, sizes = BLANK_LINE.join([*encoded, b""]), array("Q", map(len, encoded))
+    return b"".join([(8 + len(text)).to_bytes(8), text, sizes])
 
 
 class TableReader(_PartReader):

@@ -47,8 +47,9 @@ extracted text of documents such as HTML."""
 JSON_TEXT, CSV_TEXT = DATA_TEXTS = "JSON", "CSV"
 """The formats in which a job that finds words cuts these files, to read them without their syntax.
 The summary counts the documents under the same names."""
-MEMORY_LIST, MEMORY_TABLE = "engine-list", "engine-table"
-MEMORY_SUFFIXES = (f".{MEMORY_LIST}", f".{MEMORY_TABLE}")
+MEMORY_FORMATS = ("engine-list", "engine-table", "engine-texts")
+MEMORY_LIST, MEMORY_TABLE, MEMORY_TEXTS = MEMORY_FORMATS
+MEMORY_SUFFIXES = tuple(f".{name}" for name in MEMORY_FORMATS)
 """Suffixes of the files in which `run` saves in-memory inputs. The suffix decides the format of
 such a file, whatever `Job.records` is."""
 FORMATS = {
@@ -66,8 +67,9 @@ FORMATS = {
     CSV_TEXT: RecordFormat("data_records:CsvTextReader", has_lines=True),
     MEMORY_LIST: RecordFormat("memory_records:ListReader", content=RAW),
     MEMORY_TABLE: RecordFormat("memory_records:TableReader", content=RAW),
+    MEMORY_TEXTS: RecordFormat("memory_records:TextsReader", content=RAW, has_fields=True),
 }
-_INTERNAL = (WORDS, *DATA_TEXTS, MEMORY_LIST, MEMORY_TABLE)
+_INTERNAL = (WORDS, *DATA_TEXTS, *MEMORY_FORMATS)
 RECORD_TYPES = (*(name for name in FORMATS if name not in _INTERNAL), AUTO)
 """Values of `Job.records`."""
 
