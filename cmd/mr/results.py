@@ -26,18 +26,16 @@ def print_summary(
     """Print the result of a finished job. With `top`, also print that many of its keys, those with
     the largest values."""
     table = []
-    warnings = list(summary.warnings)
     if top:
         from engine.mapreduce.top_k import top_k
 
         try:
-            table = top_k(summary.output, top, warnings.append)
+            table = top_k(summary.output, top)
         except JobFailed as error:
             if keeps_output:
                 raise
             advice = "name a folder for the output with --out"
             raise JobFailed(f"{job_title(request)} has no counts for --top; {advice}.") from error
-    summary = summary._replace(warnings=tuple(warnings))
     if not keeps_output:
         summary = summary._replace(output="")
     for warning in summary.warnings:

@@ -46,6 +46,16 @@ def nanoseconds_of(time: Any) -> tuple[int, ...]:
     return (rest,) if rest else ()
 
 
+def time_text(value: Any, separator: str = " ") -> str:
+    """Return a value as text. A pandas time with nanoseconds is written in ISO 8601, with
+    `separator` after the date. pandas itself would put them into a UTC offset that has seconds."""
+    timestamp: Any = getattr(sys.modules.get("pandas"), "Timestamp", ())
+    if not isinstance(value, timestamp) or not value.nanosecond:
+        return f"{value}"
+    text: str = value.isoformat(separator, "microseconds")
+    return f"{text[:26]}{value.nanosecond:03}{text[26:]}"
+
+
 def add_nanoseconds(time: Any, nanoseconds: int = 0) -> Any:
     """Return a datetime or timedelta plus 0 to 999 nanoseconds. Raises TypeError if that needs
     pandas, and pandas is not installed."""
@@ -58,11 +68,13 @@ def add_nanoseconds(time: Any, nanoseconds: int = 0) -> Any:
             "a time has nanoseconds, which only the types of pandas hold; "
             "install pandas, or round the time to microseconds"
         ) from None
-    rest, microsecond = pandas.Timedelta(nanoseconds), pandas.Timedelta(1000).to_pytimedelta()
     try:
-        return rest + time
+        if hasattr(time, "year"):
+            return pandas.Timestamp(time, nanosecond=nanoseconds)
+        return pandas.Timedelta(nanoseconds) + time
     except OverflowError, ValueError:  # the lowest time of pandas is no whole microsecond
-        return (rest - microsecond) + (time + microsecond)
+        microsecond = pandas.Timedelta(1000).to_pytimedelta()
+        return pandas.Timedelta(nanoseconds - 1000) + (time + microsecond)
 
 
 def array_items(array: Any) -> Any:

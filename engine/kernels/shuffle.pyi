@@ -112,12 +112,17 @@ class GroupTable:
         """
 
 def encode_key(codec: str, key: Any) -> bytes:
-    """Return the encoded key. The byte order of encoded keys is the order of the keys."""
+    """Return the encoded key. The byte order of encoded keys is the order of the keys, and
+    equal numbers such as 7 and 7.0 have the same encoding."""
 
 def decode_key(codec: str, data: bytes) -> Any: ...
 def sort_key(key: Any) -> bytes:
     """Return bytes by which a key of any supported type can be sorted in the order of the shuffle.
     This is `encode_key("any", key)`."""
+
+def exact_key(key: Any) -> bytes:
+    """Return an encoding like that of `sort_key`, but with the types of numbers, so that
+    `decode_key` restores them."""
 
 class LargeGroup(Sequence[Any]):
     """Read-only list of the values of one key, for when they do not fit into memory. They are read
@@ -140,7 +145,7 @@ class GroupReader(Iterator[tuple[Any, Sequence[Any]]]):
 
     The values keep the order of the segments, and their order within each. They are a list, or a
     `LargeGroup` if they do not fit into memory. A list that `map` has yielded as a value comes back
-    as a tuple.
+    as a tuple. Of equal keys such as 7 and 7.0, the one that was added first is yielded.
 
     Reading a `LargeGroup` can raise DamagedBlock or OSError inside the job's code, which may catch
     it. So that the error is not lost, the reader remembers it, and raises it again itself.

@@ -8,6 +8,7 @@ Equal keys have equal parts, and keys of one type sort in the same order as thei
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf, nextafter
 from typing import Any
 
 from engine.kernels.numpy_values import add_nanoseconds, nanoseconds_of
@@ -79,11 +80,13 @@ def key_from_parts(tag: int, parts: tuple[Any, ...]) -> Any:
     return (date if tag == DATE else time)(*parts)
 
 
-def decimal_parts(key: Any) -> tuple[int, bytes]:
-    """Split a `Decimal` into its floor and the digits of the fraction above that floor, such as
-    (-2, b"75") for -1.25.
+def decimal_parts(key: Any) -> tuple[int, float, bool, bytes]:
+    """Split a `Decimal` into (floor, near float, whether it equals one of these two, digits of the
+    fraction above the floor), such as (-2, -1.25, True, b"75") for -1.25.
 
-    Raises ValueError if it is not finite or has too many digits.
+    A float counts as the number that it prints as, so 0.1 equals `Decimal("0.1")`. The near float
+    is the largest that is not above the key. Raises ValueError if the key is not finite or has too
+    many digits.
     """
     if not key.is_finite():
         raise ValueError("a Decimal in a key must be finite")
@@ -92,7 +95,13 @@ def decimal_parts(key: Any) -> tuple[int, bytes]:
         raise ValueError(f"a Decimal in a key has at most {DECIMAL_DIGITS_MAX} digits on each side")
     numerator, denominator = key.as_integer_ratio()
     floor, rest = divmod(numerator * 10**places // denominator, 10**places)
-    return floor, str(rest).zfill(places).rstrip("0").encode()
+    if not rest:
+        return floor, 0.0, True, b""
+    near, digits = float(key), str(rest).zfill(places).rstrip("0").encode()
+    if places <= 6 and abs(floor) < 10**9:  # a float has 15 digits
+        return floor, near, True, digits
+    printed = type(key)(repr(near))
+    return floor, nextafter(near, -inf) if printed > key else near, printed == key, digits
 
 
 def decimal_from_parts(floor: int, digits: bytes) -> Any:

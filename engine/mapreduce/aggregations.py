@@ -27,7 +27,7 @@ from engine.kernels.numpy_values import (
     nanoseconds_of,
     python_scalar,
 )
-from engine.kernels.shuffle import KeyTypeError, decode_key, sort_key
+from engine.kernels.shuffle import KeyTypeError, decode_key, exact_key, sort_key
 from engine.kernels.shuffle_values import is_instance
 from engine.mapreduce.job import Aggregation, Pair
 
@@ -421,9 +421,9 @@ class Top(BuiltInAggregation):
     first in the input wins. A value is left out if it is None, or if `key` returns None for it. NaN
     counts as the largest number.
 
-    Values are compared in the order that the keys of a job have: ints and floats as numbers, but
-    other mixed types by their type first. So convert mixed types in `map`, and also numbers that
-    CSV gives as text.
+    Values are compared in the order that the keys of a job have: numbers by their size, but other
+    mixed types by their type first. So convert mixed types in `map`, and also numbers that CSV
+    gives as text.
     """
 
     kernel = "largest"
@@ -451,7 +451,10 @@ class Top(BuiltInAggregation):
             return float(value) + 0.0  # -0.0 equals 0.0, and must not win by its place
         if type(value) is int:
             return value
-        return _encode(self, value, "give it a function, as key=lambda row: row['price']"), value
+        advice = "give it a function, as key=lambda row: row['price']"
+        # The kernel reorders ints and floats, so a Decimal must not tie with one of them.
+        is_decimal = is_instance(value, "decimal", "Decimal")
+        return _encode(self, value, advice, is_exact=is_decimal), value
 
     def merge(self, partials: Iterable[Any]) -> list[Any]:
         return self._select(self.size, partials, _order)
@@ -493,13 +496,13 @@ def _order(partial: Any) -> bytes:
 
     A partial result is either a plain number, or a tuple (bytes to sort by, value).
     """
-    order: bytes = partial[0] if type(partial) is tuple else sort_key(partial)
+    order: bytes = partial[0] if type(partial) is tuple else exact_key(partial)
     return order
 
 
-def _encode(aggregation: Aggregation, value: Any, advice: str) -> bytes:
+def _encode(aggregation: Aggregation, value: Any, advice: str, *, is_exact: bool = False) -> bytes:
     try:
-        return sort_key(value)
+        return exact_key(value) if is_exact else sort_key(value)
     except KeyTypeError:
         name = type(aggregation).__name__
         raise TypeError(
@@ -514,7 +517,7 @@ class Distinct(BuiltInAggregation):
     """A sorted list of the different values of a key, without None.
 
     The values must have types that are allowed for keys. They are also compared and returned as
-    keys would be, so a list comes back as a tuple.
+    keys would be, so a list comes back as a tuple. Of 7 and 7.0, the int is kept.
     """
 
     kernel = "distinct"
@@ -522,13 +525,14 @@ class Distinct(BuiltInAggregation):
     def partial(self, value: Any) -> Any:
         if type(value) is not str and python_scalar(value) is None:
             return None
-        return _encode(self, value, "yield a tuple of its fields")
+        return _encode(self, value, "yield a tuple of its fields", is_exact=True)
 
     def merge(self, partials: Iterable[Any]) -> list[Any]:
         return list(dict.fromkeys(partials))
 
     def result(self, partials: Iterable[Any]) -> Any:
-        return [decode_key("any", encoded) for encoded in sorted(set(partials))]
+        found = _without_equal(partials)
+        return [decode_key("any", found[canonical]) for canonical in sorted(found)]
 
 
 class CountDistinct(Distinct):
@@ -536,4 +540,17 @@ class CountDistinct(Distinct):
     `Distinct`."""
 
     def result(self, partials: Iterable[Any]) -> Any:
-        return len(set(partials))
+        return len(_without_equal(partials))
+
+
+def _without_equal(partials: Iterable[bytes]) -> dict[bytes, bytes]:
+    """Return one of these results of `exact_key` for each different value, by its `sort_key`.
+
+    The two encodings differ only for floats and Decimals, which have the bytes FE and FD.
+    """
+    found: dict[bytes, bytes] = {}
+    for exact in set(partials):
+        key = sort_key(decode_key("any", exact)) if 0xFE in exact or 0xFD in exact else exact
+        if found.setdefault(key, exact) > exact:
+            found[key] = exact
+    return found

@@ -8,7 +8,7 @@ on the size of the output.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 from engine.errors import JobFailed, NotFoundError
 from engine.mapreduce.inputs.input_files import is_url
@@ -19,12 +19,8 @@ from engine.static_typing import Any
 Files = Iterable[tuple[str, Iterable[Any]]]
 """The path of each file with its records."""
 
-KEY_BYTES_MAX = 1 << 20
-"""Limit for a key that contains line breaks. Lines without a count are collected as the beginning
-of such a key until they exceed this size."""
 
-
-def top_k(out: str, k: int, warn: Callable[[str], None] = lambda _: None) -> list[tuple[str, int]]:
+def top_k(out: str, k: int) -> list[tuple[str, int]]:
     """Return the `k` keys with the largest values, largest first, ties in the order of their bytes.
 
     Raises JobFailed if a value is not an integer.
@@ -33,7 +29,7 @@ def top_k(out: str, k: int, warn: Callable[[str], None] = lambda _: None) -> lis
 
     manifest, files = _open_output(out)
     if format_of_manifest(manifest).name == "text":
-        best = nsmallest(k, _candidates(files, k, manifest.get("total"), warn))
+        best = nsmallest(k, _candidates(files, k))
     else:
         best = nsmallest(k, _counts(files))
     return [(key.decode("utf-8", "replace"), -value) for value, key in best]
@@ -74,41 +70,24 @@ def _plain_files(out: str, manifest: dict[str, Any]) -> Files:
                 yield path, lines
 
 
-def _candidates(
-    files: Files, k: int, pairs: int | None, warn: Callable[[str], None]
-) -> Iterator[tuple[int, bytes]]:
+def _candidates(files: Files, k: int) -> Iterator[tuple[int, bytes]]:
     """Yield (-count, key) for each line `key count` that can still be among the `k` largest.
 
     Most lines are below the k-th largest count so far, and need only one comparison. That is three
     times as fast as passing all of them to a heap.
-
-    A line without a count is taken for the beginning of a key that contains a line break. To check
-    that, `pairs` gives the number of lines with a count that the manifest promises. If such a line
-    occurs and that number is unknown or not reached, this raises JobFailed. For a word count,
-    `pairs` is the sum of the counts, which is at least the number of lines.
     """
     from heapq import heappush, heappushpop
 
     values: list[int] = []
     floor: int | None = None
-    error: JobFailed | None = None
-    counts, start = 0, bytearray()
     for path, lines in files:
-        number = 0
         for number, line in enumerate(lines, 1):
             key, _, text = line.rpartition(b" ")
             try:
                 value = int(text)
             except ValueError:
                 shown = text[:40].decode("utf-8", "replace").rstrip("\n")
-                error = error or _not_a_count(f"{path}: line {number}", shown)
-                start += line
-                counts -= 1
-                if len(start) > KEY_BYTES_MAX:
-                    raise error from None
-                continue
-            if start:
-                key, start = bytes(start) + key, bytearray()
+                raise _not_a_count(f"{path}: line {number}", shown) from None
             if floor is not None and value < floor:
                 continue
             yield -value, key
@@ -118,16 +97,6 @@ def _candidates(
                 heappushpop(values, value)
             if len(values) == k:
                 floor = values[0]
-        counts += number
-        if error and start:
-            raise error
-    if error and (pairs is None or counts < pairs):
-        raise error
-    if pairs is not None and counts > pairs:
-        warn(
-            "the output has more lines with a count than pairs, so the top list is wrong if keys "
-            "have line breaks; --format csv keeps such keys whole."
-        )
 
 
 def _counts(files: Files) -> Iterator[tuple[int, bytes]]:

@@ -45,6 +45,7 @@ cdef extern from "Python.h":
     int PyList_Append(object, object) except -1
     bint PyUnicode_CheckExact(object)
     bint PyUnicode_IS_ASCII(object)
+    Py_ssize_t PyUnicode_FindChar(object, Py_UCS4, Py_ssize_t, Py_ssize_t, int) except -2
     bint PyTuple_CheckExact(object)
     Py_ssize_t Py_REFCNT(PyObject *)
     long long PyLong_AsLongLongAndOverflow(object, int *) except? -1

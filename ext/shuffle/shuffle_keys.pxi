@@ -9,13 +9,20 @@
 #              int: 14 + n, then n bytes, big-endian; if negative, 14 - n and their complement
 #              larger int: 1D, n in 4 bytes, then n bytes; if negative, 0B and their complement
 #              float: its floor as an int, FE, its 8 bytes in order · -inf 0A · inf 1E · nan 1F
-#              Decimal: its floor as an int, FD, the digits of the rest, 00
+#              Decimal: its floor as an int; unless it is whole, FE and the 8 bytes of the float
+#              next to it (`decimal_parts`); then FD, the digits of the rest, 00
 #              False 26 · True 27 · 28 to 2F … 00: the parts of engine/kernels/shuffle_keys.py
 #            A byte 00 inside bytes or str is written as 00 FF. No FF follows the final 00, so a
 #            string sorts before all longer ones that begin with it.
 #   any      a str as text; another key as FF, which UTF-8 never has, and then as one item
 #
-# Items of different types have the order of their tags, so ints and floats are in numeric order.
+# Items of different types have the order of their tags, so all numbers are in numeric order.
+#
+# That is the *exact* encoding, from which a key is restored. Keys are grouped by their *canonical*
+# encoding, in which equal numbers have equal bytes: a whole float or Decimal ends after its floor,
+# like an int, and a Decimal that a float prints with the same digits ends after that float. The
+# functions below write the exact encoding if `shortened` is NULL. Otherwise they write the
+# canonical one, and set `shortened` if it differs.
 
 cdef enum:
     TEXT, BYTES, INTEGER, TUPLE, ANY
@@ -152,35 +159,61 @@ cdef int append_any_integer(groups_bytes *out, number) except -1:
     return append(out, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
 
 
-cdef int append_float(groups_bytes *out, double number) except -1:
+cdef int append_float_bits(groups_bytes *out, double number) except -1:
     cdef uint64_t bits
     cdef uint8_t data[9]
-    if isnan(number):
-        return append_byte(out, TAG_NAN)
-    if isinf(number):
-        return append_byte(out, TAG_INFINITY if number > 0 else TAG_MINUS_INFINITY)
     number += 0.0  # -0.0 is the same key as 0.0
-    append_any_integer(out, PyLong_FromDouble(floor(number)))
     memcpy(&bits, &number, 8)
     data[0] = MARK_FLOAT
     groups_store(data + 1, ~bits if bits & SIGN_BIT else bits | SIGN_BIT, 8)
     return append(out, data, 9)
 
 
-cdef int append_library_item(groups_bytes *out, item, int depth) except -1:
-    """Append an item of a type of the standard library, or raise KeyTypeError."""
+cdef int append_float(groups_bytes *out, double number, bint *shortened) except -1:
+    cdef double whole = floor(number)
+    if isnan(number):
+        return append_byte(out, TAG_NAN)
+    if isinf(number):
+        return append_byte(out, TAG_INFINITY if number > 0 else TAG_MINUS_INFINITY)
+    if fabs(whole) < 1e18:
+        append_integer(out, <int64_t>whole)
+    else:
+        append_any_integer(out, PyLong_FromDouble(whole))
+    if shortened == NULL or whole != number:
+        return append_float_bits(out, number)
+    shortened[0] = True
+    return 0
+
+
+cdef int append_decimal_item(groups_bytes *out, item, bint *shortened) except -1:
     cdef bytes digits
-    if shuffle_values.is_instance(item, "decimal", "Decimal"):
-        try:
-            whole, digits = shuffle_keys.decimal_parts(item)
-        except ValueError as error:
-            raise wrong_key(item, error) from None
-        append_any_integer(out, whole)
+    cdef str text
+    if shortened != NULL:
+        text = str(item)
+        if len(text) <= 15 and not text.strip("-.0123456789"):  # a float keeps 15 digits
+            shortened[0] = True
+            return append_float(out, float(text), shortened)
+    try:
+        whole, near, is_equal, digits = shuffle_keys.decimal_parts(item)
+    except ValueError as error:
+        raise wrong_key(item, error) from None
+    append_any_integer(out, whole)
+    if digits:
+        append_float_bits(out, near)
+    if shortened == NULL or not is_equal:
         return append_escaped(
             out, MARK_DECIMAL, <const uint8_t *>PyBytes_AS_STRING(digits), PyBytes_GET_SIZE(digits))
+    shortened[0] = True
+    return 0
+
+
+cdef int append_library_item(groups_bytes *out, item, int depth, bint *shortened) except -1:
+    """Append an item of a type of the standard library, or raise KeyTypeError."""
+    if shuffle_values.is_instance(item, "decimal", "Decimal"):
+        return append_decimal_item(out, item, shortened)
     plain = numpy_values.python_scalar(item)
     if plain is not item:
-        return append_item(out, plain, depth)
+        return append_item(out, plain, depth, shortened)
     found = shuffle_keys.key_parts(item, sort_key)
     if found is None:
         raise wrong_key(
@@ -189,11 +222,11 @@ cdef int append_library_item(groups_bytes *out, item, int depth) except -1:
             "UUIDs, or tuples, sets and dataclasses of these",
         )
     append_byte(out, found[0])
-    append_tuple(out, found[1], depth + 1)
+    append_tuple(out, found[1], depth + 1, shortened)
     return append_byte(out, 0)
 
 
-cdef int append_item(groups_bytes *out, item, int depth) except -1:
+cdef int append_item(groups_bytes *out, item, int depth, bint *shortened) except -1:
     cdef size_t size
     cdef const uint8_t *text
     if isinstance(item, str):
@@ -210,19 +243,19 @@ cdef int append_item(groups_bytes *out, item, int depth) except -1:
         return append_escaped(
             out, TAG_BYTES, <const uint8_t *>PyBytes_AS_STRING(item), PyBytes_GET_SIZE(item))
     if isinstance(item, float):
-        return append_float(out, item)
+        return append_float(out, item, shortened)
     if not isinstance(item, (tuple, list)):
-        return append_library_item(out, item, depth)
+        return append_library_item(out, item, depth, shortened)
     append_byte(out, TAG_TUPLE)
-    append_tuple(out, item, depth + 1)
+    append_tuple(out, item, depth + 1, shortened)
     return append_byte(out, 0)
 
 
-cdef int append_tuple(groups_bytes *out, items, int depth) except -1:
+cdef int append_tuple(groups_bytes *out, items, int depth, bint *shortened) except -1:
     if depth > TUPLE_DEPTH_MAX:
         raise wrong_key(items, f"its tuples are nested more than {TUPLE_DEPTH_MAX} deep")
     for item in items:
-        append_item(out, item, depth)
+        append_item(out, item, depth, shortened)
     return 0
 
 
@@ -273,19 +306,19 @@ cdef object decode_number(const uint8_t **at, const uint8_t *end, int tag):
         whole = decode_large_integer(at, end, tag == TAG_LARGE_NEGATIVE)
     else:
         whole = decode_integer(at, end, tag)
-    if at[0] == end or at[0][0] not in (MARK_FLOAT, MARK_DECIMAL):
-        return whole
-    tag = at[0][0]
-    at[0] += 1
-    if tag == MARK_DECIMAL:
-        return shuffle_keys.decimal_from_parts(whole, decode_escaped(at, end, False))
-    if end - at[0] < 8:
-        raise ValueError("a tuple key ends inside a float")
-    bits = groups_load(at[0], 8)
-    bits = bits ^ SIGN_BIT if bits & SIGN_BIT else ~bits
-    at[0] += 8
-    memcpy(&number, &bits, 8)
-    return number
+    result = whole
+    if at[0] < end and at[0][0] == MARK_FLOAT:
+        if end - at[0] < 9:
+            raise ValueError("a tuple key ends inside a float")
+        bits = groups_load(at[0] + 1, 8)
+        bits = bits ^ SIGN_BIT if bits & SIGN_BIT else ~bits
+        at[0] += 9
+        memcpy(&number, &bits, 8)
+        result = number
+    if at[0] < end and at[0][0] == MARK_DECIMAL:
+        at[0] += 1
+        result = shuffle_keys.decimal_from_parts(whole, decode_escaped(at, end, False))
+    return result
 
 
 cdef object decode_escaped(const uint8_t **at, const uint8_t *end, bint text):
@@ -351,7 +384,9 @@ cdef object decoded(int codec, const uint8_t *data, size_t size):
     return <int64_t>(groups_load(data, 8) ^ SIGN_BIT)
 
 
-cdef const uint8_t *key_bytes(int codec, key, groups_bytes *out, size_t *size) except NULL:
+cdef const uint8_t *key_bytes(
+    int codec, key, groups_bytes *out, size_t *size, bint *shortened
+) except NULL:
     """Encode a key: return a pointer to the bytes, and set `size`. The bytes belong either to the
     key object or to the buffer `out`. Raises KeyTypeError."""
     cdef uint8_t data[8]
@@ -365,9 +400,9 @@ cdef const uint8_t *key_bytes(int codec, key, groups_bytes *out, size_t *size) e
         raise MemoryError("no memory for a key")
     if codec == ANY:
         append_byte(out, MARK_ANY)
-        append_item(out, key, 0)
+        append_item(out, key, 0, shortened)
     elif codec == TUPLE and isinstance(key, tuple):
-        append_tuple(out, key, 0)
+        append_tuple(out, key, 0, shortened)
     elif codec == INTEGER and isinstance(key, int) and not isinstance(key, bool):
         groups_store(data, <uint64_t>key_integer(key) ^ SIGN_BIT, 8)
         append(out, data, 8)
@@ -377,25 +412,31 @@ cdef const uint8_t *key_bytes(int codec, key, groups_bytes *out, size_t *size) e
     return out.bytes
 
 
-cdef bytes encoded(int codec, key):
+cdef bytes encoded(int codec, key, bint exact):
+    cdef bint shortened
     cdef groups_bytes out
     cdef size_t size
     memset(&out, 0, sizeof(out))
     try:
-        data = key_bytes(codec, key, &out, &size)
+        data = key_bytes(codec, key, &out, &size, NULL if exact else &shortened)
         return PyBytes_FromStringAndSize(<const char *>data, size)
     finally:
         groups_free(&out)
 
 
 def encode_key(codec, key):
-    """Return bytes whose unsigned lexicographic order is the order of the keys."""
-    return encoded(codec_number(codec), key)
+    """Return the canonical encoding of a key."""
+    return encoded(codec_number(codec), key, False)
 
 
 def sort_key(key):
-    """Return the encoding of a key of any type."""
-    return encoded(ANY, key)
+    """Return the canonical encoding of a key of any type."""
+    return encoded(ANY, key, False)
+
+
+def exact_key(key):
+    """Return the exact encoding of a key of any type."""
+    return encoded(ANY, key, True)
 
 
 def decode_key(codec, data):

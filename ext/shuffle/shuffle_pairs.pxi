@@ -166,10 +166,27 @@ cdef inline str text_of(value):
     if type(value) is str or type(value) is int or type(value) is float:
         return f"{value}"
     if not hasattr(value, "ndim"):
-        text = f"{value}"
+        text = key_text_of(value)
         if "array(" not in text:
             return text
     return f"{numpy_values.without_arrays(value)}"
+
+
+cdef inline str key_text_of(key):
+    """Format a key for a line of output."""
+    if type(key) is str or type(key) is int or type(key) is tuple or not hasattr(key, "nanosecond"):
+        return f"{key}"
+    return numpy_values.time_text(key)
+
+
+cdef inline str one_line(str row):
+    """Return a pair's line in the format "text", or raise ValueError if it would be several."""
+    if PyUnicode_FindChar(row, 10, 0, len(row), 1) >= 0:
+        raise ValueError(
+            f"the output {shown(row)} has a line break, but the format text has one line for "
+            "each pair; write it to --out with --format jsonl"
+        )
+    return row
 
 
 cdef object line_of(iterator):

@@ -28,8 +28,15 @@ cdef int open_segments(
     return 0
 
 
+cdef inline bint holds_exact_key(const groups_cursor *cursor) noexcept:
+    """Return whether a record has the exact encoding of its key instead of values."""
+    return cursor.value_size > 1 and cursor.value[1] == MARK_EXACT and cursor.value[0] == 0x91
+
+
 cdef int take_values(groups_cursor *cursor, groups_cache *cache, list values) except -1:
     """Append the values of a record to a list."""
+    if holds_exact_key(cursor):
+        return 0
     done = groups_get_record(cursor.value, cursor.value_size, cache, values)
     if done == GROUPS_OTHER:
         values.extend(unpack(
@@ -45,6 +52,7 @@ cdef class GroupReader:
     cdef groups_merge merge
     cdef groups_cache cache
     cdef groups_bytes key      # of the group returned last
+    cdef groups_bytes exact    # its exact encoding; empty if that is `key`
     cdef int codec
     cdef size_t group_bytes    # a group with more is a LargeGroup
     cdef readonly uint64_t _group  # number of the group returned last
@@ -62,6 +70,7 @@ cdef class GroupReader:
     def __dealloc__(self):
         groups_close_merge(&self.merge)
         groups_free(&self.key)
+        groups_free(&self.exact)
         groups_drop_cache(&self.cache)
 
     def __iter__(self):
@@ -113,9 +122,18 @@ cdef class GroupReader:
             return False
         self.begun = True
         self._group += 1
-        self.key.used = 0
+        self.key.used = self.exact.used = 0
         append(&self.key, first.key, first.key_size)
+        if holds_exact_key(first):
+            append(&self.exact, first.value + 2, first.value_size - 2)
         return True
+
+    cdef object begin_key(self):
+        """Return the key of the group, and show it on the progress page."""
+        cdef groups_bytes *key = &self.exact if self.exact.used else &self.key
+        found = decoded(self.codec, key.bytes, key.used)
+        self.page.begin_key(self._group, self.codec, key.bytes, key.used)
+        return found
 
     cdef bint add_integers(self, int64_t *total) except -1:
         """Add up the records of the group while each is one int; return whether that was all."""
@@ -123,12 +141,13 @@ cdef class GroupReader:
         cdef int64_t number
         while True:
             first = groups_first(&self.merge)
-            if not groups_get_integer(first.value, first.value_size, &number):
+            if groups_get_integer(first.value, first.value_size, &number):
+                if __builtin_add_overflow(total[0], number, &number):
+                    return False
+                total[0] = number
+                self.added += 1
+            elif not holds_exact_key(first):
                 return False
-            if __builtin_add_overflow(total[0], number, &number):
-                return False
-            total[0] = number
-            self.added += 1
             self.advance()
             if not self.in_group():
                 return True
@@ -136,8 +155,7 @@ cdef class GroupReader:
     cdef tuple read_group(self, list values):
         """Return the key, and `values` with the rest of the group."""
         cdef size_t size = 0
-        key = decoded(self.codec, self.key.bytes, self.key.used)
-        self.page.begin_key(self._group, self.codec, self.key.bytes, self.key.used)
+        key = self.begin_key()
         while True:
             size += groups_first(&self.merge).value_size
             self.take(values)
@@ -241,7 +259,7 @@ cdef class GroupPass:
             reader.take(self.values)
             return True
         count = groups_count_values(self.again.cursors)
-        if count < 0 or self.begin + count > wanted:
+        if count < 0 or self.begin + count > wanted or holds_exact_key(self.again.cursors):
             take_values(self.again.cursors, &reader.cache, self.values)
         else:
             self.begin += count

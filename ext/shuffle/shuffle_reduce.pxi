@@ -61,14 +61,13 @@ cdef class ReduceLoop:
         cdef groups_bytes *key = &reader.key
         cdef bint is_text = reader.codec == TEXT or (
             reader.codec == ANY and (not key.used or key.bytes[0] != MARK_ANY))
-        if self.row is None and is_text:
+        if self.row is None and is_text and not (key.used and memchr(key.bytes, c"\n", key.used)):
             self.line.used = 0
             append(&self.line, key.bytes, key.used)
             append_byte(&self.line, c" ")
             append_decimal(&self.line, total)
             return self.add(groups_text(self.line.bytes, self.line.used))
-        self.key = decoded(reader.codec, key.bytes, key.used)
-        reader.page.begin_key(reader._group, reader.codec, key.bytes, key.used)
+        self.key = reader.begin_key()
         self.method, self.result, self.pair = "line", None, (self.key, total)
         self.add(self.row_of(self.pair))
         self.method = ""
@@ -92,7 +91,7 @@ cdef class ReduceLoop:
     cdef object row_of(self, pair):
         if self.row is None:
             key, value = pair
-            return f"{key} {text_of(value)}"
+            return one_line(f"{key_text_of(key)} {text_of(value)}")
         if PyTuple_CheckExact(pair) and PyTuple_GET_SIZE(pair) == 2:
             row = self.row(<object>PyTuple_GET_ITEM(pair, 0), <object>PyTuple_GET_ITEM(pair, 1))
         else:

@@ -54,9 +54,11 @@ cdef class MapLoop:
             row = self.row(key, value)
             if type(row) is not self.row_type and not isinstance(row, self.row_type):
                 raise TypeError(f"line returned {row!r:.80}; return a str, without its newline")
-        elif key is None:
-            row = text_of(value)
+        elif key is None:  # a text by itself is the output, so it may have several lines
+            row = text_of(value) if isinstance(value, str) else one_line(text_of(value))
+        elif value is None:
+            row = key_text_of(key) if isinstance(key, str) else one_line(key_text_of(key))
         else:
-            row = f"{key}" if value is None else f"{key} {text_of(value)}"
+            row = one_line(f"{key_text_of(key)} {text_of(value)}")
         self.characters += len(row) + READ_VALUE_COST
         return PyList_Append(self.rows, row)

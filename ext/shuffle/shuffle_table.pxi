@@ -1,7 +1,13 @@
 # The table of a map worker: feed it from a generator, combine it, write it as a section.
+#
+# Equal keys such as 7 and 7.0 are one group, whose key is the first of them in the input. If that
+# key's exact encoding is not the canonical one, it is written in a record of its own before the
+# group's values: an array of one item, which is MARK_EXACT and the encoding.
 
 cdef enum:
     PREFETCH_ITEMS = 8
+    MARK_EXACT = 0xc1  # msgpack does not use this byte
+    EXACT_COST = 160   # an entry of a dict and two bytes objects
 
 cdef extern from *:
     void __builtin_prefetch(const void *)
@@ -151,6 +157,8 @@ cdef class GroupTable:
 
     cdef Pairs held
     cdef Folds folds          # None without an aggregation
+    cdef dict exact_keys      # by canonical encoding, for the held keys in which the two differ
+    cdef int64_t exact_cost
     cdef int codec
     cdef uint32_t partitions
     cdef int64_t memory_max
@@ -170,7 +178,7 @@ cdef class GroupTable:
         self.memory_max = min(memory, PAIR_COST * 2 ** 31)  # pairs are numbered with 32 bits
         self.limit = self.memory_max
         self.codec = codec_number(codec)
-        self.held = Pairs()
+        self.held, self.exact_keys = Pairs(), {}
         self.folds = None if aggregation is None else Folds(aggregation)
         self.failed_line = 0
 
@@ -249,29 +257,57 @@ cdef class GroupTable:
         cost[0] = size
         return value
 
-    cdef inline const uint8_t *checked_key(self, key, size_t *size) except NULL:
-        """Return the encoding of a key, valid until the next call. Raises KeyTypeError."""
+    cdef inline const uint8_t *checked_key(self, key, size_t *size, bint *shortened) except NULL:
+        """Return a key's canonical encoding, valid until the next call. Raises KeyTypeError."""
         cdef const uint8_t *data
         if PyUnicode_CheckExact(key) and PyUnicode_IS_ASCII(key) and self.codec in (TEXT, ANY):
             data = groups_utf8(key, size)
         else:
-            data = key_bytes(self.codec, key, &self.key_scratch, size)
+            data = key_bytes(self.codec, key, &self.key_scratch, size, shortened)
         if size[0] > KEY_BYTES_MAX:
             start = key[:20] if isinstance(key, (str, bytes)) else (<char *>data)[:20]
             raise wrong_key(start, f"it has {size[0]} bytes, and 64 MiB is the most")
         return data
 
+    cdef bint add_key(self, const uint8_t *data, size_t size) except -1:
+        """Add a key without a value, and return whether it is new."""
+        self.flush()
+        cdef size_t before = self.held.index.count
+        cdef uint32_t number = self.held.number(data, size)
+        if self.folds is not None:
+            self.folds.of(self.held, number)
+        return self.held.index.count != before
+
+    cdef int keep_exact(self, bytes canonical, bytes exact) except -1:
+        cdef int64_t cost = EXACT_COST + len(canonical) + len(exact)
+        self.exact_keys[canonical] = exact
+        self.exact_cost += cost
+        self.held.used += cost
+        return 0
+
+    cdef object first_key(self, const uint8_t *data, size_t size):
+        """Return the first key that was added with this canonical encoding."""
+        exact = self.exact_keys.get((<char *>data)[:size]) if self.exact_keys else None
+        if exact is not None:
+            data, size = <const uint8_t *>PyBytes_AS_STRING(exact), PyBytes_GET_SIZE(exact)
+        return decoded(self.codec, data, size)
+
     cdef inline int put(self, key, value) except -1:
         cdef int64_t cost
         cdef size_t size
-        cdef const uint8_t *data = self.checked_key(key, &size)
+        cdef bint shortened = False
+        cdef const uint8_t *data = self.checked_key(key, &size, &shortened)
         cdef Number number
         if self.folds is None:
             value = self.kept(key, value, &cost)
+            if shortened and self.add_key(data, size):
+                self.keep_exact((<char *>data)[:size], encoded(self.codec, key, True))
             return self.held.append(self.held.number(data, size), value, cost)
         if data != self.key_scratch.bytes and self.folds.takes(value, &number):
             return self.folds.enqueue(self.held, key, data, size, &number)
         value = self.admitted(key, value, &cost)
+        if shortened and self.add_key(data, size):
+            self.keep_exact((<char *>data)[:size], encoded(self.codec, key, True))
         return self.store(PyBytes_FromStringAndSize(<const char *>data, size), value, cost)
 
     cdef inline object admitted(self, key, value, int64_t *cost):
@@ -301,13 +337,18 @@ cdef class GroupTable:
         cdef size_t size
         cdef list ready = []
         cdef bytes key
+        cdef bint shortened
         for item in iterator:
             check_pair(item)
-            data = self.checked_key(item[0], &size)
+            shortened = False
+            data = self.checked_key(item[0], &size, &shortened)
             key = PyBytes_FromStringAndSize(<const char *>data, size)
             value = self.admitted(item[0], item[1], &cost)
-            ready.append((key, value, cost))
-        for key, value, cost in ready:
+            exact = encoded(self.codec, item[0], True) if shortened else None
+            ready.append((key, exact, value, cost))
+        for key, exact, value, cost in ready:
+            if exact is not None and self.add_key(<const uint8_t *><char *>key, len(key)):
+                self.keep_exact(key, exact)
             self.store(key, value, cost)
         return 0
 
@@ -382,7 +423,7 @@ cdef class GroupTable:
         cdef const uint8_t *data = index_key(&self.held.index, number, &size)
         cdef list result = []
         iterator = None
-        key = decoded(self.codec, data, size)
+        key = self.first_key(data, size)
         values = [unpack((<Packed>v).data) if type(v) is Packed else v for v in values]
         try:
             iterator = pairs_of(function(key, values))
@@ -433,6 +474,7 @@ cdef class GroupTable:
                 self.held = held.without_empty_keys()
             held = self.held
             held.estimate()
+            held.used += self.exact_cost
             if self.folds is not None:
                 held.used += self.folds.cost()
 
@@ -468,9 +510,25 @@ cdef class GroupTable:
                     "for example `key[0] % partitions`"
                 )
         except BaseException:
-            self.failed_key, self.failed_line = (decoded(self.codec, item.key, item.size),), 0
+            self.failed_key, self.failed_line = (self.first_key(item.key, item.size),), 0
             raise
         return number
+
+    cdef int write_exact(
+        self, groups_builder *to, index_item *item, blocks_failure *failure
+    ) except -1:
+        """Append the record with the exact encoding of a key, if that is not the canonical one."""
+        cdef bytes exact = self.exact_keys.get((<char *>item.key)[:item.size])
+        if exact is None:
+            return 0
+        if groups_open_record(to, item.key, item.size, 1, failure) < 0:
+            failed(failure)
+        cdef size_t at = to.values.used
+        append_byte(&to.values, MARK_EXACT)
+        append(&to.values, <char *>exact, len(exact))
+        if groups_count_value(to, at, 1, failure) < 0 or groups_close_record(to, failure) < 0:
+            failed(failure)
+        return 0
 
     cdef int write_item(
         self, groups_builder *to, index_item *item, blocks_failure *failure
@@ -479,6 +537,8 @@ cdef class GroupTable:
         cdef PyObject **values = self.held.grouped + item.first
         cdef size_t i, count = item.count
         cdef size_t at
+        if self.exact_keys:
+            self.write_exact(to, item, failure)
         if groups_open_record(to, item.key, item.size, count, failure) < 0:
             failed(failure)
         for i in range(count):
@@ -551,7 +611,7 @@ cdef class GroupTable:
             groups_close_builder(&builder)
             PyMem_Free(items)
             self.held.ungroup()
-        self.held, self.last = Pairs(), None
+        self.held, self.last, self.exact_keys, self.exact_cost = Pairs(), None, {}, 0
         if self.folds is not None:
             self.folds.clear()
         return segments

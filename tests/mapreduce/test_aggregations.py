@@ -12,7 +12,7 @@ from mapreduce.orders import JOBS, files_of, write_orders
 from support import ci_or_full, engine
 
 from engine.errors import JobFailed, UsageError
-from engine.kernels.shuffle import GroupReader, GroupTable, sort_key
+from engine.kernels.shuffle import GroupReader, GroupTable, exact_key
 from engine.mapreduce import (
     Aggregate,
     Count,
@@ -58,7 +58,11 @@ def exact_sum(values):
 
 
 def ranked(values):
-    return sorted((one + 0.0 if type(one) is float else one for one in values), key=sort_key)
+    return sorted((one + 0.0 if type(one) is float else one for one in values), key=exact_key)
+
+
+def different(values):
+    return list(dict.fromkeys(one if one == one else math.nan for one in ranked(values)))
 
 
 REFERENCES = [
@@ -67,8 +71,8 @@ REFERENCES = [
     (Min(), lambda values: next(iter(ranked(values)), None)),
     (Max(), lambda values: next(reversed(ranked(values)), None)),
     (Top(3), lambda values: ranked(values)[::-1][:3]),
-    (Distinct(), lambda values: [*{sort_key(one): one for one in ranked(values)}.values()]),
-    (CountDistinct(), lambda values: len(set(map(sort_key, values)))),
+    (Distinct(), different),
+    (CountDistinct(), lambda values: len(different(values))),
 ]
 NUMBERS = (
     st.floats()
@@ -85,6 +89,7 @@ CUTS = st.dictionaries(st.integers(0, 45), st.sampled_from(["combine", "write"])
 @example([("a", 1.7e308), ("a", 1.7e308), ("a", -1.7e308)], {2: "combine"})
 @example([("a", 1e100), ("a", 1.0), ("a", 1e-100), ("a", -1e100), ("a", -1.0)], {})
 @example([("a", (1 << 63) - 1)] * 3 + [("b", None)], {})
+@example([("a", 1.0), ("a", 1), ("a", 0.5)], {1: "write"})
 @settings(max_examples=ci_or_full(150, 5000))
 def test_results_are_exact_wherever_values_are_merged(pairs, cuts):
     groups = {key: [v for k, v in pairs if k == key] for key, _ in pairs}

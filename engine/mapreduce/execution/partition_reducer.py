@@ -48,11 +48,12 @@ class PartitionReducer:
 
             load_layout(self._job, self._parts_path)
         row = form.row_function(self._job)
+        is_default = getattr(row, "__func__", None) is Job.line
         aggregation: Any = self._job.reduce if isinstance(self._job.reduce, Aggregation) else None
         loop = ReduceLoop(
             self._reader,
             (aggregation or self._job).reduce,
-            None if getattr(row, "__func__", None) is Job.line else row,
+            None if is_default else row,
             form.row_type,
             writer.rows,
             writer.flush,
@@ -61,7 +62,7 @@ class PartitionReducer:
             aggregation is not None and aggregation.kernel in ("sum", "count"),
         )
         try:
-            while failed := _run_until_failure(loop, form.name == "text"):
+            while failed := _run_until_failure(loop, form.name == "text" and not is_default):
                 self._check_files()  # raises if the cause was a damaged run
                 self._on_bad_key(loop.key, failed)
                 writer.rollback()

@@ -634,13 +634,6 @@ def test_wrong_pair_names_the_yielding_line() -> None:
         assert table.failed_line == second.__code__.co_firstlineno + 2
 
 
-def test_equal_numbers_of_other_types_are_other_keys(fd: int) -> None:
-    table = GroupTable(1, MEMORY, "tuple")
-    for number in (1, 1.0, True, Decimal(1)):
-        table.add((number,), "value")
-    assert table.keys == 4
-
-
 def word_pairs(document: str, record: int) -> Iterator[tuple[str, Any]]:
     yield f"word{record % 5000}", document
     yield f"wörd{record % 700}", "v" * (record % 50)

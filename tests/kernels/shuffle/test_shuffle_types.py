@@ -22,7 +22,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support import ci_or_full
 
-from engine.kernels.shuffle import GroupReader, GroupTable, decode_key, encode_key
+from engine.kernels.shuffle import GroupReader, GroupTable, decode_key, encode_key, exact_key
 from engine.kernels.shuffle_values import (
     ParquetMap,
     ParquetStruct,
@@ -102,7 +102,7 @@ def test_keys_come_back_equal_and_in_their_order(kind, data):
     assert [(key, len(ones)) for key, ones in groups] == sorted(Counter(keys).items())
     assert {type(key) for key, _ in groups} == {type(keys[0])}
     for key in keys:
-        assert decode_key("tuple", encode_key("tuple", (key, None, key))) == (key, None, key)
+        assert decode_key("any", exact_key((key, None, key))) == (key, None, key)
 
 
 @EXAMPLES

@@ -73,6 +73,9 @@ def outputs(tmp_path_factory):
         def partition(self, key, partitions):
             return 2 + (int(key) if partitions == 14 else int(key) // 2)
 
+        def line(self, key, value):  # the default refuses line breaks
+            return f"{key} {value}"
+
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(folder)
         Path("in.txt").write_text("one line\n")
