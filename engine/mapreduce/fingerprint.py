@@ -141,6 +141,7 @@ def check_fingerprint(app: str, journaled: dict[str, str], now: dict[str, str]) 
     """Raise RefusedError if the job has changed since it wrote the fingerprint `journaled`."""
     ignored = {"inputs", "workers", "splits", "given", "ranges"}  # the planner adds these later
     ignored |= {"seed", "variables", "sides", EXTRACTION}  # in `compare_work`
+    ignored.add("start_folder")  # a resumed job keeps it
     for name in sorted(journaled.keys() - ignored):
         if journaled[name] != now.get(name):
             reason = _CHANGE_REASONS.get(name, "")

@@ -29,7 +29,7 @@ NATIVE_SPLIT_BYTES = 8 << 20
 long compared with a message and short compared with a job."""
 KEYWORD_SETTINGS = (
     *("csv_delimiter", "csv_quote", "csv_escape", "csv_skip_lines", "csv_comment", "csv_columns"),
-    *("parquet_columns", "partition_columns"),
+    "parquet_columns",
 )
 """Settings that can be keywords of a class statement: `class Rows(Job, csv_quote="none")`."""
 COUNTERS_MAX = 1000
@@ -76,10 +76,10 @@ class Job:
     The results of the methods must depend only on their arguments and on options, since a task may
     be repeated. Keyword arguments set options, for a unit test: `MyJob(least=5)`.
 
-    Class attributes configure the job. `parquet_columns`, `partition_columns` and those that begin
-    with `csv_` can also be given as keywords: `class Rows(Job, csv_quote="none")`. Use the keyword
-    for a setting that the job's own methods read too. If they read one that is set in the class
-    body, other than `csv_delimiter`, the job is refused, since it may be the job's own data.
+    Class attributes configure the job. `parquet_columns` and those that begin with `csv_` can also
+    be given as keywords: `class Rows(Job, csv_quote="none")`. Use the keyword for a setting that
+    the job's own methods read too. If they read one that is set in the class body, other than
+    `csv_delimiter`, the job is refused, since it may be the job's own data.
     """
 
     records: ClassVar[str] = "lines"
@@ -128,14 +128,12 @@ class Job:
     or a flag.
     """
     parquet_columns: ClassVar[Sequence[str]] = ()
-    """Columns of Parquet inputs to read, by default all. "a.b" is the field b of the struct a.
+    """Columns of Parquet inputs to read, by default all, including those of partition folders such
+    as `day=1`. "a.b" is the field b of the struct a.
 
     A column that a file lacks is None, so one list can serve both tables of a join. If a file is
     encrypted but its footer is not, its unencrypted columns can be read by listing them here.
     """
-    partition_columns: ClassVar[bool] = False
-    """If True, each folder named like `day=1` in the path of an input adds a column, here `day`, to
-    the records of that input."""
     keys: ClassVar[str] = "any"
     """Restricts the keys of `map` to one type, which finds mistakes early: "text", "bytes",
     "integer" (64 bits with sign) or "tuple"."""
@@ -207,8 +205,10 @@ class Job:
       and `binary`, since few functions of pyarrow take views.
     * "lines", "files" and "fixed" have one column: `line`, `text` or `record`.
     * "pairs" have the columns `key` and `value`. If the step before has yielded a table,
-      `{"value": pyarrow.struct(schema)}` restores its types; otherwise a lost type gives a warning.
-      Times keep their nanoseconds, unless a type such as `datetime` cuts them.
+      `{"value": pyarrow.struct(schema)}` restores its types; otherwise they are inferred from the
+      values.
+
+    `datetime` has microseconds. A time with nanoseconds needs `pyarrow.timestamp("ns")`.
     """
     side_result: ClassVar[bool] = False
     """If True, later steps of the pipeline can read this step's pairs with `result_of`, and the
@@ -301,6 +301,8 @@ class Job:
         * A time with nanoseconds arrives as a `Timestamp` or `Timedelta`, which needs pandas.
         * In a key, a `datetime` with a zone arrives in UTC, a `Decimal` without trailing zeros and
           a set as a `frozenset`, and a `time` has no zone. Values keep these details.
+        * Equal numbers, such as 7, 7.0 and `Decimal(7)`, are one key, also inside a tuple. `reduce`
+          gets the first of them in the input. True and False are not numbers.
         * A dataclass is restored without `__init__`. Define or import it at the top level of the
           job's file.
         """
@@ -331,9 +333,9 @@ class Job:
         `values` are in the order of the input, have a length, and can be iterated any number of
         times. They are a list, or are read from disk if they exceed the memory.
 
-        Within one output file, `reduce` is called for the keys in ascending order. Ints and floats
-        are ordered together, sets by their sorted items, and dataclasses by their fields. The
-        yielded pairs are not sorted again.
+        Within one output file, `reduce` is called for the keys in ascending order. All numbers are
+        ordered together, sets by their sorted items, and dataclasses by their fields. The yielded
+        pairs are not sorted again.
 
         `reduce` can also be an aggregation: `reduce = Sum()`. A job without `reduce` has no
         shuffle: each output file has the pairs of `map` for one range of the input. All pairs of a
@@ -344,13 +346,13 @@ class Job:
     def line(self, key: Any, value: Any) -> str:
         """Return the line of one pair in the format "text", without its line end.
 
-        Line breaks in a key are not escaped. `--top` needs lines that end with a space and a whole
-        number.
+        If a job does not define this method, a pair with a line break is an error. `--top` needs
+        lines that end with a space and a whole number.
         """
-        if "numpy" in sys.modules and type(value) not in (str, int, float):
-            from engine.kernels.numpy_values import without_arrays
+        if "numpy" in sys.modules:
+            from engine.kernels.numpy_values import time_text, without_arrays
 
-            value = without_arrays(value)
+            key, value = time_text(key), time_text(without_arrays(value))
         return f"{key} {value}"
 
     def increment(self, counter: str, amount: int = 1) -> None:

@@ -240,6 +240,9 @@ class JobConfig(Record):
     """The list of `--lemmas`, packed by `engine.mapreduce.apps.lemmas`."""
     release: str = ""
     """Version of the coordinator's engine, which a worker that joins must have too."""
+    start_folder: str = ""
+    """A path whose folders are no partitions of the inputs, even if they are named like `day=1`;
+    see `inputs.records.partitions.start_folder`."""
 
     @property
     def label(self) -> str:

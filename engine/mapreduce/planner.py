@@ -29,6 +29,7 @@ from engine.mapreduce.inputs.blocks import reading_of
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_list import DisplayNames, InputList
 from engine.mapreduce.inputs.listing import check_outside_output, find_inputs, selection_for
+from engine.mapreduce.inputs.records.record_formats import AUTO, FORMATS
 from engine.mapreduce.inputs.splits import SLOW_SUFFIXES, Cutter, Splits
 from engine.mapreduce.job import (
     depends_on_splits,
@@ -167,6 +168,7 @@ def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:
         named_inputs=tuple(named) if has_found_documents else (),
         lemmas=lemmas_of(plan.job),
         release=own_release(),
+        start_folder=dict(planned.extra).get("start_folder", ""),
     )
 
 
@@ -347,7 +349,12 @@ class _Planner:
             workers = max(FIXED_WORKERS, self._request.reducers)
         fingerprint["workers"] = self._journaled.get("workers", str(workers))
         reading = documents.reading
-        if (reading.parquet_columns or reading.partition_columns) and not reading.batches:
+        if reading.records == AUTO or FORMATS[reading.records].has_fields:
+            from engine.mapreduce.inputs.records.partitions import start_folder
+
+            folder = self._journaled.get("start_folder")
+            fingerprint["start_folder"] = start_folder(inputs) if folder is None else folder
+        if reading.parquet_columns and not reading.batches:
             from engine.mapreduce.inputs.records.named_columns import check_named_columns
 
             check_named_columns(type(job).__name__, inputs, documents)

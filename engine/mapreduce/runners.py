@@ -264,10 +264,6 @@ def _summary_of(
     warnings = tuple(plan.inputs.warnings())
     input_notes = (*plan.inputs.notes, *result.notes)
     warnings += tuple(skip_warnings(input_notes))
-    if notes := counters.get("notes"):
-        from engine.mapreduce.outputs.output_notes import output_warnings
-
-        warnings += tuple(output_warnings(notes))
     warnings += plan.handover.warnings + plan.warnings
     job_counters = result.job_counters
     if is_join(type(plan.job)):

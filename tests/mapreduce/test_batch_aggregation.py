@@ -1,9 +1,10 @@
-"""Aggregations of batches against those of their rows, and the warnings about yielded keys."""
+"""Aggregations of batches against those of their rows, and the types of yielded keys."""
 
 import math
 import random
-from datetime import date
+from datetime import UTC, date, datetime
 from decimal import Decimal
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -128,31 +129,44 @@ def test_wrong_column_is_explained():
         lambda frame: [(key, len(rows)) for key, rows in frame.groupby("store")],
     ],
 )
-def test_keys_that_pandas_makes_floats_give_a_warning(pairs):
+def test_keys_that_pandas_makes_floats_stay_in_their_groups(pairs):
     result = run_batches(lambda batch: pairs(batch.to_pandas()), [7, 8], [None, 7])
-    (warning,) = result.summary.warnings
-    assert "are int in some batches and float in others" in warning
+    counts = {repr(key).strip("(',a )"): count for key, count in result}
+    assert (counts["7"], counts["8"], result.summary.warnings) == (2, 1, ())
 
 
-def test_keys_of_other_types_in_other_workers_give_a_warning():
-    result = run_batches(lambda batch: [(batch[0], 1)], [7], ["7"], workers=2)
-    assert "are str in some batches and int in others" in result.summary.warnings[0]
+@pytest.mark.parametrize(
+    ("one", "other", "types"),
+    [
+        (7, "7", "number in some batches and str"),
+        (1, True, "bool in some batches and number"),
+        (datetime(2026, 1, 1), datetime(2026, 1, 1, tzinfo=UTC), "and datetime with time zone"),
+    ],
+)
+def test_keys_of_another_type_in_another_batch_are_refused(one, other, types):
+    def pairs(batch):
+        yield ("a", batch[0]), 1
+
+    with pytest.raises(JobFailed, match=rf"^Some, line \d+: the keys .*{types} in others"):
+        run_batches(pairs, [one], [None, other], workers=2, out="out")
+    assert not list(Path().glob("out/*"))
+    assert len(list(run_batches(pairs, [one], [other], reduce=None))) == 2
 
 
-def test_keys_with_steady_types_give_no_warning():
+def test_keys_with_steady_types_are_accepted():
     def pairs(batch):
         yield batch.to_pandas()["store"].astype("Int64"), 1
         if len(batch) == 2:
-            yield 0.5, 1
+            yield pa.array(["a"]), 1
+        yield ["b" if len(batch) == 2 else 8], 1
 
     result = run_batches(pairs, [7], [None, 7], [None])
-    assert (dict(result), result.summary.warnings) == ({None: 2, 0.5: 1, 7: 2}, ())
+    assert (dict(result), result.summary.warnings) == ({None: 2, "a": 1, "b": 1, 7: 2, 8: 2}, ())
 
 
-def test_two_tuples_stay_one_pair_with_a_warning():
+def test_two_tuples_are_refused():
     pair = ("a", "b"), (1, 2)
-    result = run_batches(lambda batch: [pair], [0])
-    assert list(result) == [pair]
-    assert "write `yield list(keys), list(values)`" in result.summary.warnings[0]
+    with pytest.raises(JobFailed, match=r"write `yield list\(keys\), list\(values\)`"):
+        run_batches(lambda batch: [pair], [0])
     result = run_batches(lambda batch: [([pair[0]], [pair[1]])], [0])
     assert (list(result), result.summary.warnings) == ([pair], ())

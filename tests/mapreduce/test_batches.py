@@ -67,7 +67,7 @@ def test_lines_partitions_and_empty_files():
     assert rows("a.txt", b"one\r\ntwo") == [{"line": "one"}, {"line": "two"}]
     assert rows("a.csv", b"") == rows("a.csv", b"a,b\n") == rows("a.jsonl", b"\n", {"a": int}) == []
     parquet.write_to_dataset(pa.table({"n": [1, 2], "m": [0, 0], "day": [3, 4]}), "days", ["day"])
-    attributes = {"partition_columns": True, "batch_columns": {"day": int, "n": float}}
+    attributes = {"batch_columns": {"day": int, "n": float}}
     job = type("Days", (Rows,), attributes | {"__module__": __name__})
     found = [row for _, row in run(job, "days", on="inline")]
     assert repr(found) == repr([{"day": 3, "n": 1.0}, {"day": 4, "n": 2.0}])

@@ -252,7 +252,6 @@ def test_skipped_record_takes_back_the_tables_of_its_batch():
     parquet.write_table(SMALL, "in.parquet")
     summary = write(Picky, "in.parquet", skip_bad=1).summary
     assert (output(), summary.skipped) == (SMALL[1:], 1)
-    assert "nanoseconds" not in str(summary.warnings)
 
 
 def test_table_at_the_end_of_a_split_keeps_its_types():
@@ -266,7 +265,7 @@ def test_table_at_the_end_of_a_split_keeps_its_types():
     assert output() == pa.concat_tables([SMALL] * 2)
 
 
-def test_nanoseconds_that_become_python_values_give_a_warning():
+def test_nanoseconds_that_python_values_would_lose_are_refused():
     class Grouped(Copy):
         def reduce(self, key, rows):
             yield key, len(rows)
@@ -276,13 +275,13 @@ def test_nanoseconds_that_become_python_values_give_a_warning():
 
     parquet.write_table(pa.table({"at": pa.array([1], "time64[ns]")}), "in.parquet")
     for job in (Copy, Grouped, Steps):
-        (warning,) = run(job, "in.parquet", on="inline", reducers=1).summary.warnings
-        assert "a column of time64[ns] that" in warning
+        with pytest.raises(JobFailed, match=r"a column of time64\[ns] would lose its nanoseconds"):
+            run(job, "in.parquet", on="inline", reducers=1)
     parquet.write_table(pa.table({"at": pa.array([1000, None], "time64[ns]")}), "in.parquet")
     assert not run(Copy, "in.parquet", on="inline", reducers=1).summary.warnings
 
 
-def test_later_step_declares_the_types_of_its_batches_or_gets_a_warning():
+def test_later_step_declares_the_types_of_its_batches_or_infers_them():
     import_or_skip("pandas", "test-extras")
     table = pa.table({"name": ["a"], "n": SMALL["n"][:1], "at": SMALL["at"][:1]})
 
@@ -295,8 +294,8 @@ def test_later_step_declares_the_types_of_its_batches_or_gets_a_warning():
 
     parquet.write_table(table, "in.parquet")
     loose, typed = (type("Steps", (Pipeline,), {"steps": (Copy, one)}) for one in (Second, Typed))
-    (warning,) = write(loose, "in.parquet").summary.warnings
-    assert "'n' that Copy yields as int8" in warning
+    assert not write(loose, "in.parquet").summary.warnings
+    assert output().to_pylist() == table.to_pylist()
     assert not write(typed, "in.parquet").summary.warnings
     assert output() == table
 

@@ -234,7 +234,7 @@ def test_errors_name_the_record_and_leave_no_files():
     for job, data, sentence in [
         (Copy, [1, object()], "at index 1 of input-1 cannot be sent"),
         (Copy, pd.DataFrame({"mixed": [1, "a"]}), "column mixed"),
-        (Copy, pa.table({"t": pa.array([1], pa.time64("ns"))}), "whose nanoseconds"),
+        (Copy, pa.table({"t": pa.array([1], pa.time64("ns"))}), "lose its nanoseconds"),
         (Totals, Records(["ab"]), "has the record 'ab'"),
     ]:
         with pytest.raises((UsageError, JobFailed), match=sentence):

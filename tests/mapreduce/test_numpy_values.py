@@ -171,13 +171,12 @@ def test_sum_of_durations():
     assert output([("k", one) for one in values], Mean()) == [("k", pd.Timedelta(1_000_000_334))]
 
 
-def test_outputs_keep_nanoseconds_or_warn(capsys):
+def test_outputs_keep_nanoseconds(capsys):
     pairs = [(np.datetime64(1, "ns"), pd.Timedelta(1))]
     assert output(pairs, each, "jsonl") == [{"key": "1970-01-01T00:00:00.000000001", "value": 1e-9}]
     (row,) = output(pairs, each, "parquet", output_columns={"key": str, "value": str})
     assert (row["key"][-4:], capsys.readouterr().err) == ("0001", "")
-    output(pairs, each, "parquet")
-    assert "column 'key' were cut to microseconds" in capsys.readouterr().err
+    assert output(pairs, each, "parquet") == [{"key": pd.Timestamp(1), "value": pd.Timedelta(1)}]
 
 
 def test_nanoseconds_without_pandas_are_refused(monkeypatch):

@@ -4,7 +4,6 @@ the job in one call."""
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from contextvars import Context
 from functools import cache, partial
 from typing import Any
 
@@ -18,9 +17,7 @@ from engine.mapreduce.inputs.records.arrow_batches import BatchReader
 from engine.mapreduce.inputs.records.parquet_records import batch_of
 from engine.mapreduce.job import Job, MapFunction, Pair
 from engine.mapreduce.loading.job_errors import describe_cause, explain_error, user_traceback
-from engine.mapreduce.messages import JobConfig, Map, Scanned
-from engine.mapreduce.outputs.output_notes import NANOSECONDS, notes_of
-from engine.mapreduce.outputs.parquet_values import ON_CUT
+from engine.mapreduce.messages import JobConfig, Map
 
 ARROW_FACTOR = 4
 """Estimated memory of an Arrow batch and of the job's results for it, as a multiple of the size of
@@ -43,16 +40,6 @@ class BatchExecutor(PythonExecutor):
         self._halves: list[tuple[Any, Sequence[int]]] = []
         """Stack of the parts of the current batch that are still to be mapped, each with the
         indexes of its records in the block."""
-
-    def _read_split(self, task: Map) -> Scanned:
-        token = ON_CUT.set(self._note_cut)
-        try:
-            return super()._read_split(task)
-        finally:
-            ON_CUT.reset(token)
-
-    def _note_cut(self, kind: Any) -> None:
-        notes_of(self.job)[f"{NANOSECONDS}{kind} that {type(self.job).__name__} yields"] = 1
 
     def _bind(self, block: Block) -> tuple[MapFunction, str]:
         _, document = super()._bind(block)
@@ -106,12 +93,11 @@ class BatchExecutor(PythonExecutor):
             self._map_records(task, block, [self._current[0]], 0, 1)
 
     def _record(self, block: Block, index: int) -> Any:
-        """Return one record of a block as a Python value, for an error message. Nanoseconds that
-        are lost in this conversion cause no warning."""
+        """Return one record of a block as a Python value, for an error message."""
         if block.document.format != "parquet":
             return self._record_texts()[index]
         row = block._replace(data=batch_of(block).slice(index, 1))
-        return Context().run(self.documents.reader("parquet").records, row, lambda *_: None)[0]
+        return self.documents.reader("parquet").records(row, lambda *_: None)[0]
 
     def _on_bad_record(self, block: Block, bad: int, record: Any, error: BaseException) -> None:
         (batch, indexes), report = self._current, self._report

@@ -114,6 +114,7 @@ class Executor:
         reading = reading_of(job, config.encoding)._replace(scratch=config.scratch, beat=self._beat)
         reading = reading._replace(note=lambda note: self._report.note(note))
         reading = reading._replace(named_inputs=config.named_input_set())
+        reading = reading._replace(start_folder=config.start_folder)
         self.documents = DocumentReader(reading, config.several_inputs, config.memory)
         self._input = TaskInput(self.documents, config.parts_path)
         self._report = InputReport(self.documents, config.skip_bad)

@@ -12,7 +12,7 @@ formats the rows.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterator
 from contextlib import closing
 from typing import Any
 
@@ -53,11 +53,6 @@ class OrderedOutput(TaskOutput):
     def _make_loop(self, row: RowFunction, form: OutputFormat) -> MapLoop:
         is_default = getattr(row, "__func__", None) is Job.line
         return MapLoop(None if is_default else row, form.row_type)
-
-    def prepare_columns(self, yielded: Iterable[Any], form: OutputFormat) -> Iterable[Any]:
-        from engine.mapreduce.batch_pairs import noting_lost_types  # it imports pyarrow
-
-        return noting_lost_types(yielded, self.job)
 
     def flush(self, split: int) -> None:
         if rows := self._loop.take():

@@ -87,7 +87,7 @@ class TableOutput(OrderedOutput):
         if not self._is_final:
             return super().write_partition(partition, out, form)
         with open(out, "wb", closefd=False) as file:
-            arrow_output.write_tables(self.job, form, lambda: self._tables(partition, form), file)
+            arrow_output.write_tables(form, lambda: self._tables(partition, form), file)
         return self._row_count, self._row_count, 0, 0
 
     def _tables(self, partition: Partition, form: OutputFormat) -> Iterator[Any]:

@@ -183,6 +183,7 @@ class _Sampler:
         self._job, self._places, self._beat, self._hooks = job, places, beat, HookRunner(job)
         reading = reading_of(job, config.encoding)._replace(beat=beat)
         reading = reading._replace(named_inputs=config.named_input_set())
+        reading = reading._replace(start_folder=config.start_folder)
         self._documents = DocumentReader(reading, config.several_inputs)
         total = sum(len(some.numbers) for some in places)
         self._limit = -(-RECORDS_PER_PARTITION * config.partitions // max(total, 1))

@@ -66,7 +66,6 @@ class Reading(Record):
     split_bytes: int = 0
     """Bytes of input for each map task. A small job may use smaller tasks than this."""
     parquet_columns: Sequence[str] = ()
-    partition_columns: bool = False
     batches: bool = False
     """True if the job has `map_batch`, which gets each block of records as one batch. The job can
     then see where blocks end, so that must not depend on which tasks the worker has read before."""
@@ -91,6 +90,8 @@ class Reading(Record):
     named_inputs: frozenset[str] | None = None
     """Paths of the files that the user has named directly, as opposed to those found in a folder.
     None means that all files were named directly."""
+    start_folder: str = ""
+    """See `JobConfig.start_folder`."""
     group_field: str = ""
     """The field that `--by` names: words are counted separately for each of its values."""
     word_rule: Any = None
@@ -124,12 +125,12 @@ def reading_of(job: Job, encoding: str) -> Reading:
     strips = text_option(job, "strip_gutenberg")
     settings = (job.record_bytes, vars(job).get("_engine_csv"), encoding, field, strips, ngram)
     split_bytes = max(SPLIT_BYTES_MIN, split_bytes_of(job))
-    columns = (input_setting(job, "parquet_columns"), input_setting(job, "partition_columns"))
+    columns = input_setting(job, "parquet_columns")
     if batches := takes_batches(job):
-        columns = (tuple(job.batch_columns) or columns[0], columns[1])
+        columns = tuple(job.batch_columns) or columns
     joins_step = getattr(getattr(job, "_engine_place", None), "further", None) is not None
     drops_colours = isinstance(job, WordJob) and text_option(job, "extract")
-    return Reading(records, *settings, split_bytes, *columns, batches, joins_step)._replace(
+    return Reading(records, *settings, split_bytes, columns, batches, joins_step)._replace(
         extracts=records == EXTRACTED or (records in TEXTS and text_option(job, "extract")),
         drops_colours=drops_colours,
         drops_syntax=drops_colours and records in TEXTS and not text_option(job, "word_pattern"),

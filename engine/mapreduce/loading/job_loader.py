@@ -114,7 +114,7 @@ def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -
         raise
     except (Exception, SystemExit) as error:
         raise _constructor_failed(error, app) from error
-    _check_setting_names(job, "parquet_columns", "partition_columns")
+    _check_setting_names(job, "parquet_columns")
     if selected != Selection():
         vars(job)["_engine_selection"] = selected
     if job.records != "lines":

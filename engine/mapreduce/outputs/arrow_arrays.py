@@ -71,7 +71,12 @@ def _array_of(values: list[Any], kind: Any) -> Any:
         return pa.ListArray.from_arrays(offsets, items, kind, mask=nulls)
     if isinstance(kind, pa.TimestampType) or any(isinstance(one, datetime) for one in present):
         values = [datetime.combine(one, time()) if type(one) is date else one for one in values]
-    if kind is None and any(map(nanoseconds_of, present)):
-        kind = pa.infer_type(values)
-        kind = pa.timestamp("ns", kind.tz) if pa.types.is_timestamp(kind) else pa.duration("ns")
+    if any(map(nanoseconds_of, present)):
+        inferred = pa.infer_type(values)
+        if pa.types.is_timestamp(inferred):
+            exact = pa.timestamp("ns", getattr(kind, "tz", inferred.tz))
+        else:
+            exact = pa.duration("ns")
+        array = pa.array(values, exact)
+        return array if kind is None else array.cast(kind)  # which refuses to drop them
     return pa.array(values, kind)

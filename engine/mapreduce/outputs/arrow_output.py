@@ -19,11 +19,9 @@ from typing import Any, BinaryIO
 
 import pyarrow as pa
 
-from engine.mapreduce.job import Job
 from engine.mapreduce.outputs import parquet_output
 from engine.mapreduce.outputs.arrow_types import common_schema, conform, parse_schema, without_views
 from engine.mapreduce.outputs.output_formats import OutputFormat
-from engine.mapreduce.outputs.output_notes import TIME_COLUMN, notes_of
 from engine.mapreduce.outputs.output_rows import Row
 from engine.mapreduce.outputs.parquet_types import to_cell
 from engine.mapreduce.outputs.parquet_values import ipc_bytes, values_of
@@ -113,9 +111,7 @@ class _OtherSchema(Exception):
     file is then written again with a common schema."""
 
 
-def write_tables(
-    job: Job, form: OutputFormat, read: Callable[[], Iterator[Any]], file: BinaryIO
-) -> None:
+def write_tables(form: OutputFormat, read: Callable[[], Iterator[Any]], file: BinaryIO) -> None:
     """Write Arrow tables as one finished CSV or Parquet file. Raises JobFailed.
 
     `read` may be called several times, and must yield the same tables each time. The schemas of
@@ -125,11 +121,11 @@ def write_tables(
     first = next(tables := read())
     first = first or next(filter(len, tables), first)
     try:
-        _write(job, form, _all_with(first.schema, chain([first], tables)), first.schema, file)
+        _write(form, _all_with(first.schema, chain([first], tables)), first.schema, file)
     except _OtherSchema:
         file.truncate(file.seek(0))
         schema = common_schema(table.schema for table in read() if len(table))
-        _write(job, form, (conform(table, schema) for table in read() if len(table)), schema, file)
+        _write(form, (conform(table, schema) for table in read() if len(table)), schema, file)
 
 
 def _all_with(schema: Any, tables: Iterator[Any]) -> Iterator[Any]:
@@ -139,12 +135,9 @@ def _all_with(schema: Any, tables: Iterator[Any]) -> Iterator[Any]:
         yield table
 
 
-def _write(
-    job: Job, form: OutputFormat, tables: Iterator[Any], schema: Any, file: BinaryIO
-) -> None:
+def _write(form: OutputFormat, tables: Iterator[Any], schema: Any, file: BinaryIO) -> None:
     if form.name == "parquet":
         parquet_output.write_tables(tables, file, schema, form.compression)
-        notes_of(job).update({TIME_COLUMN + f.name: 1 for f in schema if pa.types.is_time(f.type)})
     else:
         with form.stream(file, "wb") as stream:
-            form.table().write_tables(job, tables, stream, tuple(schema.names))
+            form.table().write_tables(tables, stream, tuple(schema.names))

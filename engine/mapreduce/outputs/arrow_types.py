@@ -70,15 +70,6 @@ def is_text(kind: Any) -> bool:
     return bool(types.is_string(kind) or types.is_large_string(kind))
 
 
-def follows_from_values(kind: Any) -> bool:
-    """Return whether an Arrow type survives a round trip through Python values: pyarrow would infer
-    it, or an equivalent type, from them."""
-    if types.is_struct(kind) or _is_list(kind):
-        return all(follows_from_values(kind.field(at).type) for at in range(kind.num_fields))
-    plain = (pa.null(), pa.bool_(), pa.int64(), pa.float64(), pa.binary(), pa.date32())
-    return kind in plain or is_text(kind) or getattr(kind, "unit", "") == "us"
-
-
 # --- the common schema ---------------------------------------------------------------------------
 
 

@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, BinaryIO
 
 from engine.mapreduce.job import Job
-from engine.mapreduce.outputs.output_notes import FORMULA, notes_of
 from engine.mapreduce.outputs.output_rows import (
     DEFAULT_COLUMNS,
     JobOrClass,
@@ -25,20 +24,11 @@ from engine.mapreduce.outputs.pair_files import pair_encoder
 from engine.mapreduce.outputs.spreadsheet_cells import protect_text, restore_text, spreadsheet_cell
 
 Columns = tuple[str, ...]
-_Batch = tuple[Iterable[Row], bytes]
-"""Some rows of the output, and the same rows as lines of CSV."""
-
-_is_formula = re.compile(r"\s*(?![-+]\d*\.?\d+(?:[eE][-+]?\d+)?\s*\Z)[-=+@]\s*\S", re.ASCII).match
-_CLASSES = bytes.maketrans(b"\n+@", b",-=")
-_SUSPECTS = (rb"=(?<=[,\s]=)", rb"-(?<=[,\s]-)(?![0-9]+(?:\.[0-9]+)?,)", rb'"[\s,]*[-=]')
-"""Patterns for a quick search in CSV bytes for a cell that a spreadsheet might take for a formula.
-Each begins with a rare byte, which makes the search fast."""
 
 
 class CsvTable:
     """Writer and reader of plain CSV."""
 
-    _start = b""
     cell = staticmethod(cell_text)
     # The csv module quotes a carriage return only in some versions of Python.
     _special = '",\r\n'
@@ -62,37 +52,19 @@ class CsvTable:
             row for batch in read_batches(path) for row in batch
         )
         line, blanks = self._line, [""] * len(columns)
-        batches = (
-            (batch, b"".join([line([*map(row.get, columns, blanks)]) for row in batch]))
-            for batch in read_batches(path)
-        )
-        self._write(job, batches, target, columns)
+        target.write(self._header(columns))
+        for batch in read_batches(path):
+            target.write(b"".join([line([*map(row.get, columns, blanks)]) for row in batch]))
 
-    def write_tables(
-        self, job: Job, tables: Iterable[Any], target: BinaryIO, columns: Columns
-    ) -> None:
+    def write_tables(self, tables: Iterable[Any], target: BinaryIO, columns: Columns) -> None:
         """Write Arrow tables as CSV with the header `columns`. Their cells must have been converted
         to text already."""
         from engine.mapreduce.outputs.arrow_text import csv_lines
 
-        def rows_of(batch: Any) -> Iterator[Row]:  # lazy, since rows are rarely needed
-            yield from batch.to_pylist()
-
-        batches = (batch for table in tables for batch in table.to_batches())
-        lines = ((rows_of(batch), csv_lines(batch.columns, self._special)) for batch in batches)
-        self._write(job, lines, target, columns)
-
-    def _write(
-        self, job: Job, batches: Iterable[_Batch], target: BinaryIO, columns: Columns
-    ) -> None:
         target.write(self._header(columns))
-        formula = None if self._start else next(filter(_is_formula, columns), None)
-        for rows, data in batches:
-            target.write(data)
-            if formula is None and not self._start:
-                formula = _find_formula(rows, data)
-        if formula is not None:
-            notes_of(job)[FORMULA + formula] = 1
+        for table in tables:
+            for batch in table.to_batches():
+                target.write(csv_lines(batch.columns, self._special))
 
     def read_layout(self, source: BinaryIO) -> tuple[Columns, bool]:
         """Return the columns of a CSV file, and whether it has rows."""
@@ -144,7 +116,6 @@ class SpreadsheetTable(CsvTable):
     """Writer and reader of the CSV for `--spreadsheet`. It begins with a byte-order mark, and its
     text is protected from conversion by Excel (`spreadsheet_cells`)."""
 
-    _start = BOM_UTF8
     cell = staticmethod(spreadsheet_cell)
     # The import of LibreOffice also splits at semicolons and tabs by default.
     _special = '",;\t\r\n'
@@ -157,23 +128,12 @@ class SpreadsheetTable(CsvTable):
             yield {name: restore_text(cell) for name, cell in row.items()}
 
     def _read(self, source: BinaryIO) -> tuple[Columns, Iterator[list[str]]]:
-        source.read(len(self._start))
+        source.read(len(BOM_UTF8))
         columns, lines = super()._read(source)
         return tuple(map(restore_text, columns)), lines
 
     def _header(self, columns: Columns) -> bytes:
-        return self._start + self._line([protect_text(name) for name in columns])
-
-
-def _find_formula(rows: Iterable[Row], data: bytes) -> str | None:
-    """Return the name of the column of the first cell that a spreadsheet would take for a formula,
-    or None if there is no such cell. `data` is the same rows as CSV."""
-    classes = b"," + data.translate(_CLASSES)
-    if not any(re.search(pattern, classes) for pattern in _SUSPECTS):
-        return None
-    return next(
-        (name for row in rows for name, cell in row.items() if _is_formula(cell or "")), None
-    )
+        return BOM_UTF8 + self._line([protect_text(name) for name in columns])
 
 
 def _read_cells(source: BinaryIO) -> Iterator[list[str]]:

@@ -4,7 +4,9 @@ One pair does not always show how it should fill `output_columns`. If a dict has
 first column, that cell may be empty, or may be meant for the key. So each task notes what its rows
 have shown and what it has assumed. If an assumption contradicts another row, the coordinator saves
 what was shown, and all reduce tasks run once more with that knowledge. So the result does not
-depend on the partitions. Other notes only lead to warnings.
+depend on the partitions.
+
+Likewise, one batch does not show that the keys of `map_batch` have another type in other batches.
 
 A note is a hidden counter of the job. So it is journaled, and is undone if its key is skipped.
 """
@@ -13,8 +15,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Iterator
-from itertools import permutations
+from itertools import combinations
 
+from engine.errors import JobFailed
 from engine.mapreduce.job import Job, job_counters
 from engine.mapreduce.scheduling.job_state import NOTE_PREFIX
 from engine.storage.files import write_atomically
@@ -39,39 +42,20 @@ not spread it over the output columns."""
 WHOLE_WITH_FIELD = f"{NOTE_PREFIX}whole with the field "
 """Marker that a task records if it has written a dict or similar value as one cell, although the
 value has a field with the name of that column. That name is appended to it."""
-# For a warning:
-FORMULA = f"{NOTE_PREFIX}formula "
-"""Marker that makes the job warn that a CSV cell looks like a spreadsheet formula. The name of the
-column is appended to it."""
-TIME_COLUMN = f"{NOTE_PREFIX}time "
-"""Marker that makes the job warn that a Parquet column has the type `time`, which Spark refuses by
-default. The name of the column is appended to it."""
-NANOSECONDS = f"{NOTE_PREFIX}nanoseconds "
-"""Marker that makes the job warn that a column from `map_batch` has lost its nanoseconds. The
-column's type and the job's name are appended to it."""
-CUT_COLUMN = f"{NOTE_PREFIX}cut "
-"""Marker that makes the job warn that times were cut to microseconds when they were written to
-Parquet. The name of the column is appended to it."""
+# For a refusal:
 KEY_TYPES = f"{NOTE_PREFIX}key types "
-"""Marker with which a task records the types of the keys that `map_batch` has yielded, so that the
-job can warn if they differ between batches.
+"""Marker with which a task records the types of a column of keys that `map_batch` has yielded.
 
-`LINE.ITEM:TYPE,TYPE` is appended to it: the line of the `yield`, the position in a tuple key, and
-the types.
+`JOB, line LINE:ITEM:TYPE,TYPE` is appended to it: the place of the `yield`, the position in a tuple
+key, and the types in one batch.
 """
-TWO_TUPLES = f"{NOTE_PREFIX}two tuples"
-"""Marker that makes the job warn that `map_batch` has yielded two equally long tuples of constants.
-They count as one key and one value, but were probably meant as columns."""
-LOST_TYPE = f"{NOTE_PREFIX}lost type "
-"""Marker that makes the job warn that a column will reach the next step of the pipeline with
-another type. The column's name, the job's name and the type are appended to it."""
 
 LAYOUT_FILE = "layout"
 _SHOWN = "_engine_layout"
 
 
 def notes_of(job: Job | type[Job]) -> dict[str, int]:
-    """Return the dict in which a task records markers about its output rows, such as `FORMULA`, as
+    """Return the dict in which a task records markers about its output rows, such as `KEYED`, as
     `notes[marker] = 1`.
 
     It is the dict of the job's counters. If `job` is a class and not an instance, it is a new dict,
@@ -117,8 +101,10 @@ def revise_layout(notes: Collection[str], parts_path: str) -> bool:
     of a pair go into which of the job's `output_columns`.
 
     `notes` are the markers that the tasks have recorded about their rows. If a guess was wrong,
-    save the right answer for the tasks in the folder `parts_path`.
+    save the right answer for the tasks in the folder `parts_path`. Raises JobFailed if the notes
+    show that the type of the keys has changed between batches.
     """
+    _check_key_types(notes)
     width, has_field = key_width_max(notes), any(_details(notes, WHOLE_WITH_FIELD))
     if width is None and has_field and WHOLE not in notes:
         width = 1  # every value has the field of the column, and unknown ones
@@ -134,67 +120,20 @@ def revise_layout(notes: Collection[str], parts_path: str) -> bool:
     return True
 
 
-def output_warnings(notes: Collection[str]) -> Iterator[str]:
-    """Yield a finished job's warnings about its output, at most one of each kind. `notes` are the
-    markers, such as `FORMULA`, that its tasks have recorded."""
-    if name := min(_details(notes, WHOLE_WITH_FIELD), default=""):
-        yield (
-            f"the column {name!r} holds whole dicts, although some have a field of that name; if "
-            "that is intended, declare its type as dict, and otherwise yield only the fields that "
-            "output_columns names."
-        )
-    if names := sorted(_details(notes, FORMULA)):
-        yield (
-            f"the column {names[0]!r:.80} of the CSV output has text that a spreadsheet would take "
-            "for a formula; to open the files in one, write them with --spreadsheet."
-        )
-    if name := min(_details(notes, TIME_COLUMN), default=""):
-        yield (
-            f"the column {name!r:.80} has times of day, a type that Spark refuses by default; "
-            "declare it in output_columns as str for Spark, or as time to keep it."
-        )
-    if column := min(_details(notes, LOST_TYPE), default=""):
-        yield (
-            f"the column {column} reaches the next step without that type; give that step "
-            'batch_columns = {"value": pyarrow.struct(…)}, or do both in one map_batch.'
-        )
-    if column := min(_details(notes, NANOSECONDS), default=""):
-        yield (
-            f"a column of {column} became values of Python, which have no nanoseconds; cast it in "
-            "map_batch, to int64 to keep them or to microseconds to drop them."
-        )
-    if name := min(_details(notes, CUT_COLUMN), default=""):
-        yield (
-            f"the times in the column {name!r:.80} were cut to microseconds; to keep their "
-            "nanoseconds, declare it in output_columns as str."
-        )
-    if changed := min(_changed_key_types(notes), default=None):
-        example = ', in pandas with .astype("Int64")' if changed == ("int", "float") else ""
-        yield (
-            f"the keys of map_batch are {changed[0]} in some batches and {changed[1]} in others, "
-            f"and keys of different types are different groups; convert them to one type{example}."
-        )
-    if TWO_TUPLES in notes:
-        yield (
-            "map_batch has yielded two tuples, which are one key and one value; write "
-            "`yield list(keys), list(values)` for columns, or `yield [key], [value]` for one pair."
-        )
-
-
-def _changed_key_types(notes: Collection[str]) -> Iterator[tuple[str, str]]:
-    """Yield two type names for each case in which the keys of `map_batch` had one type in some
-    batches and another in others.
-
-    The usual cause is that pandas turns a column of ints into floats if it has a null.
-    """
-    places: dict[str, list[set[str]]] = {}
-    for place, _, names in (note.partition(":") for note in _details(notes, KEY_TYPES)):
-        places.setdefault(place, []).append(set(names.split(",")))
-    for one, other in (pair for batches in places.values() for pair in permutations(batches, 2)):
-        if "int" in one - other and "float" in other:
-            yield "int", "float"
-        elif one - other and other - one and min(one - other) > min(other - one):
-            yield min(one - other), min(other - one)
+def _check_key_types(notes: Collection[str]) -> None:
+    """Raise JobFailed if one column of keys had, for example, text in some batches and numbers in
+    others. "7" and 7 would be two groups."""
+    columns: dict[tuple[str, str], list[set[str]]] = {}
+    for note in sorted(_details(notes, KEY_TYPES)):
+        place, item, names = note.rsplit(":", 2)
+        columns.setdefault((place, item), []).append(set(names.split(",")))
+    for (place, _), batches in columns.items():
+        for one, other in combinations(batches, 2):
+            if one.isdisjoint(other):
+                raise JobFailed(
+                    f"{place}: the keys of map_batch have the type {min(one)} in some batches and "
+                    f"{min(other)} in others, which would be different groups; cast them to one."
+                )
 
 
 def _details(notes: Collection[str], kind: str) -> Iterator[str]:

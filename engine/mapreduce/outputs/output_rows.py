@@ -16,7 +16,13 @@ from math import isfinite
 from typing import Any, get_origin
 
 from engine.errors import JobFailed, UsageError
-from engine.kernels.numpy_values import array_items, is_array, nanoseconds_of, python_scalar
+from engine.kernels.numpy_values import (
+    array_items,
+    is_array,
+    nanoseconds_of,
+    python_scalar,
+    time_text,
+)
 from engine.kernels.shuffle import plain_json
 from engine.kernels.shuffle_values import ParquetMap, dataclass_layout, is_instance
 from engine.mapreduce.job import Job
@@ -309,10 +315,8 @@ def _scalar_to_json(value: Any) -> Any:
         return value if isfinite(value) else _encode_json(value)  # "NaN", "Infinity"
     if type(value) is bytes:
         return b2a_base64(value, newline=False).decode()
-    if isinstance(value, datetime) and (rest := nanoseconds_of(value)):
-        # pandas would put the nanoseconds into a UTC offset that has seconds.
-        text = value.isoformat(timespec="microseconds")
-        return text[:26] + str(rest[0]).zfill(3) + text[26:]
+    if isinstance(value, datetime) and nanoseconds_of(value):
+        return time_text(value, "T")
     if isinstance(value, date | time):
         return value.isoformat()
     if isinstance(value, timedelta):

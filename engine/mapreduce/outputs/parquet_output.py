@@ -27,8 +27,8 @@ from shutil import copyfileobj
 from struct import Struct
 from typing import Any, BinaryIO
 
+from engine.errors import UsageError
 from engine.mapreduce.job import Job
-from engine.mapreduce.outputs.output_notes import CUT_COLUMN, TIME_COLUMN, notes_of
 from engine.mapreduce.outputs.output_rows import (
     BATCH_BYTES,
     DEFAULT_COLUMNS,
@@ -55,7 +55,7 @@ from engine.mapreduce.outputs.parquet_types import (
     to_declared_cell,
     writes_structs,
 )
-from engine.mapreduce.outputs.parquet_values import rows_of
+from engine.mapreduce.outputs.parquet_values import LostNanoseconds, rows_of
 
 Columns = tuple[tuple[str, Any], ...]
 """The columns of a Parquet file, as (name, type). The type is a `parquet_types.Kind`, or in a file
@@ -83,10 +83,11 @@ def row_function(job: JobOrClass) -> Callable[[Any, Any], bytes]:
             if name in declared:
                 try:
                     row[name] = to_declared_cell(cell, declared[name])
-                except Misfit:
+                except Misfit as misfit:
                     raise TypeError(
                         f"{cell!r:.80} does not fit the column {name!r}, which is declared as "
-                        f"{describe(declared[name]):.200}; convert it, or change output_columns"
+                        f"{describe(declared[name]):.200}{misfit}; convert it, or change "
+                        "output_columns"
                     ) from None
             elif type(cell) not in FIXED_KINDS:
                 row[name] = to_cell(cell, structs)
@@ -108,12 +109,7 @@ def write_table(job: Job, path: str, target: BinaryIO, compression: str) -> None
         profiles[name].add_kind(kind)
     for batch in read_batches(path):
         _add_rows(profiles, batch)
-    _write(read_batches(path), target, columns := _columns_of(profiles), compression)
-    for name, kind in columns:
-        if kind == "time" and name not in declared:
-            notes_of(job)[TIME_COLUMN + name] = 1
-        if name in profiles and profiles[name].loses_nanoseconds():
-            notes_of(job)[CUT_COLUMN + name] = 1
+    _write(read_batches(path), target, _columns_of(profiles), compression)
     open_ended = (one for name, one in profiles.items() if name not in declared)
     if not all(one.is_reversible() or one.kind() == "str" for one in open_ended):
         size = target.tell()
@@ -232,9 +228,13 @@ def _restored(columns: Columns) -> Columns:
 
 
 def read_rows(source: BinaryIO) -> Iterator[Row]:
-    """Yield the rows of a finished Parquet file."""
-    for batch in _read_batches(source):
-        yield from batch
+    """Yield the rows of a finished Parquet file. Raises UsageError for a time that Python cannot
+    represent."""
+    try:
+        for batch in _read_batches(source):
+            yield from batch
+    except LostNanoseconds as error:
+        raise UsageError(f"The output cannot be read as values of Python: {error}.") from error
 
 
 class _File:

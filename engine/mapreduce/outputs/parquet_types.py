@@ -54,6 +54,9 @@ Kind = str | Nested
 `_arrow_types` maps to Arrow's type."""
 
 _UTC = "datetime in UTC"
+_IN_NANOSECONDS = {kind: f"{kind} in ns" for kind in ("datetime", _UTC, "timedelta")}
+"""The type that a column of times gets if one of them has nanoseconds."""
+_IN_MICROSECONDS = {fine: kind for kind, fine in _IN_NANOSECONDS.items()}
 _NUMBERS = ("int", "Decimal", "float")
 _NARROW_KINDS = {f"{sign}int{bits}": "int" for sign in ("", "u") for bits in (8, 16, 32)}
 """NumPy dtypes that a column keeps if all its values come from arrays of that dtype. Each is mapped
@@ -104,6 +107,9 @@ def _arrow_types() -> dict[str, Any]:
         _UTC: pyarrow.timestamp("us", "UTC"),
         "time": pyarrow.time64("us"),
         "timedelta": pyarrow.duration("us"),
+        _IN_NANOSECONDS["datetime"]: pyarrow.timestamp("ns"),
+        _IN_NANOSECONDS[_UTC]: pyarrow.timestamp("ns", "UTC"),
+        _IN_NANOSECONDS["timedelta"]: pyarrow.duration("ns"),
         **{name: pyarrow.type_for_alias(name) for name in _NARROW_KINDS},
     }
 
@@ -251,6 +257,12 @@ def _fits_decimal(number: Decimal) -> bool:
     )
 
 
+def _fits_nanoseconds(cell: datetime | timedelta) -> bool:
+    """Return whether a time is within the 292 years on either side of 1970, or of zero, that 64
+    bits of nanoseconds can hold."""
+    return 1677 < cell.year < 2262 if isinstance(cell, datetime) else abs(cell.days) < 106_751
+
+
 def _fits_float(number: int | Decimal) -> bool:
     """Return whether a number can be stored as a float without loss. For a `Decimal`, it is enough
     that the float prints with the same digits."""
@@ -318,7 +330,8 @@ def _declared_kind(declared: Any, structs: bool, depth: int) -> Kind:
 
 
 class Misfit(Exception):
-    """Raised if a value does not fit the type that `output_columns` declares for its column."""
+    """Raised if a value does not fit the type that `output_columns` declares for its column. Its
+    text, if any, continues the message after the name of that type."""
 
 
 def to_declared_cell(value: Any, kind: Kind) -> Any:
@@ -333,6 +346,8 @@ def to_declared_cell(value: Any, kind: Kind) -> Any:
     if isinstance(kind, str):
         found = _scalar_kind(cell := to_cell(value, False))
         if found.removesuffix(" in UTC") == kind:
+            if nanoseconds_of(cell):
+                raise Misfit(" and so has no nanoseconds")
             return cell
         if kind == "float" and (type(cell) is int or isinstance(cell, Decimal)):
             return float(cell)
@@ -379,8 +394,8 @@ class Profile:
         """What has occurred in the column: type names of single values, "list", "map" or "struct"
         for nested ones, and "empty" for an empty dict."""
         self._lossy: set[str] = set()
-        """The numeric types, "float" and "Decimal", that cannot hold one of the column's values
-        exactly."""
+        """Those of "float", "Decimal" and "ns" (times in nanoseconds) that cannot hold one of the
+        column's values exactly."""
         self._parts: dict[str, dict[str, Profile]] = {}
         """For nested values: the profile of each field or item, by shape ("list", "map" or
         "struct") and then by name."""
@@ -401,6 +416,9 @@ class Profile:
                 self._orders.add(tuple(name for name, _ in kind.parts))
             for name, part in kind.parts:
                 self._part(kind.shape, name).add_kind(part)
+        elif kind in _IN_MICROSECONDS:
+            self._has_nanoseconds = True
+            self.add_kind(_IN_MICROSECONDS[kind])
         elif kind != "null":
             self._seen.add(_NARROW_KINDS.get(kind, kind))
             self._dtypes.add(kind if kind in _NARROW_KINDS else "")
@@ -432,6 +450,8 @@ class Profile:
             else:
                 self._seen.update(kinds := set(map(_scalar_kind, some)))
                 self._has_nanoseconds |= bool(nanoseconds_of(some[0]))  # only these are of pandas
+                if issubclass(cls, datetime | timedelta) and not all(map(_fits_nanoseconds, some)):
+                    self._lossy.add("ns")
                 is_number = cls in (int, Decimal) and "text" not in kinds
                 if is_number and "float" not in self._lossy and not all(map(_fits_float, some)):
                     self._lossy.add("float")
@@ -478,21 +498,17 @@ class Profile:
             if widest == "float" and "float" in self._lossy:
                 return "str" if "Decimal" in self._lossy else "Decimal"
             return widest
-        if seen == {"datetime", _UTC}:
-            return _UTC
+        if seen <= {"datetime", _UTC} or seen == {"timedelta"}:
+            kind = _UTC if _UTC in seen else min(seen)
+            if not self._has_nanoseconds:
+                return kind
+            return "str" if "ns" in self._lossy else _IN_NANOSECONDS[kind]
         if seen in ({"list"}, {"map"}, {"map", "empty"}, {"struct"}, {"struct", "empty"}):
             ((shape, parts),) = self._parts.items()
             is_alike = shape == "struct" and len(self._orders) == 1
             names = next(iter(self._orders)) if is_alike else sorted(parts)
             return Nested(shape, tuple((name, parts[name].kind()) for name in names))
         return next(iter(seen)) if len(seen) == 1 and "text" not in seen else "str"
-
-    def loses_nanoseconds(self) -> bool:
-        """Return whether a time in the column has nanoseconds that the inferred type would cut
-        off."""
-        parts = (part for shape in self._parts.values() for part in shape.values())
-        has_some = self._has_nanoseconds or any(part.loses_nanoseconds() for part in parts)
-        return has_some and self.kind() != "str"
 
     def is_reversible(self) -> bool:
         """Return whether reading the column back from Parquet would give exactly the original

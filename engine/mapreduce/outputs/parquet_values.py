@@ -1,13 +1,13 @@
 """Converts the columns of Parquet, as pyarrow reads them, to plain Python values.
 
-`to_pylist` alone would give maps as lists, and nanoseconds as objects of pandas if that is
-installed.
+`to_pylist` alone would give maps as lists, and would drop the nanoseconds of some times. Here a
+time becomes an object of pandas if it has nanoseconds, and only then.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextvars import ContextVar
+from collections.abc import Sequence
+from contextlib import suppress
 from datetime import timedelta
 from importlib.util import find_spec
 from io import BytesIO
@@ -18,14 +18,10 @@ from engine.kernels.numpy_values import add_nanoseconds
 from engine.kernels.shuffle_values import ParquetMap, ParquetStruct
 from engine.mapreduce.outputs.output_rows import exact_seconds
 
-ON_CUT: ContextVar[Callable[[Any], None] | None] = ContextVar("on_cut", default=None)
-"""Optional callback that reports nanoseconds which are lost when an Arrow array is converted to
-Python values. It gets the array's type.
 
-Without a callback, nanoseconds are dropped silently. With one, timestamps and durations keep them
-if pandas is installed, since its types can hold them. So the callback is called for times of day,
-and for timestamps and durations only if pandas is missing.
-"""
+class LostNanoseconds(ValueError):
+    """Raised if a time has nanoseconds that no Python value can hold: it is a time of day, or
+    pandas is not installed."""
 
 
 def ipc_bytes(table: Any) -> bytes:
@@ -141,15 +137,21 @@ def _lists_of(array: Any, for_text: bool) -> list[Any]:
 def _times_of(array: Any, for_text: bool) -> list[Any]:
     """Convert an Arrow array of timestamps, times or durations in nanoseconds to a list of Python
     values."""
-    values, on_cut = values_of(_in_microseconds(array)), ON_CUT.get()
-    counts = array.view("int64").to_pylist() if for_text or on_cut else ()
+    from pyarrow import ArrowInvalid
+
+    with suppress(ArrowInvalid):  # the cast refuses to drop nanoseconds
+        return values_of(array.cast(_coarser(array.type)))
+    values, counts = values_of(_in_microseconds(array)), array.view("int64").to_pylist()
     if for_text:
         return list(map(_with_nanoseconds, values, counts))
-    if on_cut and any(count and count % 1000 for count in counts):
-        if not str(array.type).startswith("time64") and find_spec("pandas"):
-            return list(map(_exact_time, values, counts))
-        on_cut(array.type)
-    return values
+    is_time_of_day = str(array.type).startswith("time64")
+    if is_time_of_day or not find_spec("pandas"):
+        advice = "" if is_time_of_day else "install pandas, "
+        raise LostNanoseconds(
+            f"a column of {array.type} would lose its nanoseconds; {advice}leave the column out, "
+            "or cast it in map_batch"
+        )
+    return list(map(_exact_time, values, counts))
 
 
 def _exact_time(value: Any, count: int | None) -> Any:
@@ -177,6 +179,14 @@ def _in_microseconds(array: Any) -> Any:
         nanoseconds = array.view(pyarrow.int64())
         cut = compute.divide(nanoseconds, 1000)
         excess = compute.greater(compute.multiply(cut, 1000), nanoseconds).cast(pyarrow.int64())
-        return compute.subtract(cut, excess).view(pyarrow.timestamp("us", kind.tz))
-    coarser = pyarrow.duration("us") if types.is_duration(kind) else pyarrow.time64("us")
-    return array.cast(coarser, safe=False)
+        return compute.subtract(cut, excess).view(_coarser(kind))
+    return array.cast(_coarser(kind), safe=False)
+
+
+def _coarser(kind: Any) -> Any:
+    """Return the type in microseconds for an Arrow type in nanoseconds."""
+    import pyarrow
+
+    if pyarrow.types.is_timestamp(kind):
+        return pyarrow.timestamp("us", kind.tz)
+    return pyarrow.duration("us") if pyarrow.types.is_duration(kind) else pyarrow.time64("us")

@@ -2,6 +2,7 @@
 
 from decimal import Decimal
 from fractions import Fraction
+from tempfile import TemporaryFile
 
 import pytest
 from hypothesis import example, given, settings
@@ -58,7 +59,7 @@ def test_equal_keys_are_one_group_named_by_the_first(aggregation, keys, cuts):
         wanted.setdefault(meaning(key), (key, []))[1].append(index)
     fold = sum if aggregation else list
     expected = [(type(key), meaning(key), fold(one)) for _, (key, one) in sorted(wanted.items())]
-    with open("run", "w+b") as file:
+    with TemporaryFile() as file:
         parts = segments_of(file, [(key, n) for n, key in enumerate(keys)], cuts, aggregation)
         merged = merge_to_section(
             parts, file.fileno(), file.seek(0, 2), task=0, attempt=0, **IDENTITY
@@ -77,9 +78,14 @@ def test_numbers_come_back_and_are_ordered_together(one, other):
         assert (type(restored), restored) == (type(key), key)
 
 
+def test_decimals_are_ordered_around_the_floats_next_to_them():
+    numbers = [convert(text) for text in NEAR for convert in (Decimal, float)]
+    assert sorted(numbers, key=sort_key) == sorted(numbers, key=meaning)
+
+
 def test_large_group_of_equal_keys_has_only_its_values():
     pairs = [(7.0 if n % 3 else 7, n) for n in range(1, 9001)]
-    with open("run", "w+b") as file:
+    with TemporaryFile() as file:
         segments = segments_of(file, pairs, range(0, 9000, 1000))
         key, values = next(GroupReader(segments, codec="any", **IDENTITY))
         assert (repr(key), type(values), len(values)) == ("7.0", LargeGroup, 9000)

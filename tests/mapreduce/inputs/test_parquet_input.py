@@ -8,7 +8,7 @@ import json
 import random
 from collections import Counter
 from copy import deepcopy
-from datetime import date, datetime, time, timedelta
+from datetime import date, datetime
 from pathlib import Path
 
 import pytest
@@ -42,22 +42,6 @@ def test_int96_timestamps_keep_their_century(store_schema):
     columns = {name: [row[name] for row in rows] for name in rows[0]}
     options = {"use_deprecated_int96_timestamps": True, "store_schema": store_schema}
     assert run_rows(save_table("a.parquet", columns, **options)) == rows
-
-
-def test_nanoseconds_are_cut_wherever_they_are():
-    nanos, moment = arrow.timestamp("ns"), datetime(1970, 1, 1, 0, 0, 1, 1)
-    cases = [
-        (nanos, -1, datetime(1969, 12, 31, 23, 59, 59, 999_999)),
-        (nanos, 1 - 2**63, datetime(1677, 9, 21, 0, 12, 43, 145_224)),
-        (arrow.time64("ns"), 1_000_001_999, time(0, 0, 1, 1)),
-        (arrow.duration("ns"), 1_999, timedelta(microseconds=1)),
-        (arrow.large_list(nanos), [1_000_001_999], [moment]),
-        (arrow.list_(nanos, 1), [1_000_001_999], [moment]),
-        (arrow.map_(nanos, nanos), [(1_000_001_999, 1_000_001_999)], {moment: moment}),
-    ]
-    columns = {str(n): arrow.array([raw], kind) for n, (kind, raw, _) in enumerate(cases)}
-    (row,) = run_rows(save_table("a.parquet", columns))
-    assert repr(list(row.values())) == repr([value for _, _, value in cases])
 
 
 # --- rows and names ------------------------------------------------------------------------------

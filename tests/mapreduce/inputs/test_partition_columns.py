@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
@@ -9,12 +10,13 @@ from pathlib import Path
 
 import pytest
 from mapreduce.corpora import counts, write
+from mapreduce.input_jobs import leave_killed_job
 from mapreduce.parquet_jobs import run_rows, save_table
 from mapreduce.web_servers import serving
 from support import import_or_skip
 
-from engine.errors import UsageError
-from engine.mapreduce import Job, run
+from engine.mapreduce import Job, client, run
+from engine.mapreduce.inputs.records.partitions import partitions_of
 from engine.mapreduce.outputs.output_reader import read_output
 
 CITIES = ["Oslo", "São Paulo", "a/b=c", "100%", "%41", "a+b", "10:30", "", None]
@@ -31,14 +33,13 @@ def save_dataset(form: str = "parquet") -> str:
 
 
 def with_partitions(*inputs, **attributes) -> list:
-    return sorted(run_rows(*inputs, partition_columns=True, **attributes), key=lambda row: row["n"])
+    return sorted(run_rows(*inputs, **attributes), key=lambda row: row["n"])
 
 
 @pytest.mark.parametrize("form", ["parquet", "csv"])
-def test_folders_are_columns_of_text_only_with_the_setting(form):
+def test_folders_are_columns_of_text(form):
     assert with_partitions(save_dataset(form)) == ROWS
     assert with_partitions("in/*/city=O*") == with_partitions("in/_day=01/city=Oslo") == ROWS[:1]
-    assert all(list(row) == ["n"] for row in run_rows("in"))
 
 
 @pytest.mark.parametrize("kind", ["zip", "gztar"])
@@ -59,11 +60,11 @@ def test_folders_of_a_url_are_columns(monkeypatch):
 
 def test_value_in_the_file_and_the_inner_folder_have_precedence():
     write("day=0/day=1/x=y.jsonl", '{"day": 5}\n{"day": null}\n{}\n[1]\n')
-    rows = run_rows("day=0", write("plain.jsonl", "{}\n"), partition_columns=True)
+    rows = run_rows("day=0", write("plain.jsonl", "{}\n"))
     assert rows == [{"day": 5}, {"day": "1"}, {"day": "1"}, [1], {}]
 
 
-def test_named_partition_column_needs_no_setting():
+def test_only_named_columns_are_added_if_the_job_names_some():
     save_table("in/day=1/city=Oslo/a.parquet", {"n": range(30_000)})
     assert run_rows("in", parquet_columns=["day"], split_bytes=1) == [{"day": "1"}] * 30_000
     assert list(run_rows("in", parquet_columns=["city", "n"])[0]) == ["city", "n"]
@@ -73,7 +74,7 @@ def test_named_partition_column_needs_no_setting():
 
 
 class SortedCities(Job):
-    records, partition_columns, total_order = "jsonl", True, True
+    records, total_order = "jsonl", True
 
     def map(self, document, row):
         yield row["city"], 1
@@ -90,14 +91,67 @@ def test_workers_and_the_sample_of_a_total_order_get_the_columns():
     assert Path("out/mr-out-1").read_text() == "c 10\nd 10\n"
 
 
-@pytest.mark.parametrize(
-    ("attributes", "text"),
-    [
-        ({"partition_columns": True}, "is set, but no input is below a folder with a name like"),
-        ({"partition_columns": True, "records": "lines"}, 'needs records = "parquet", "csv"'),
-        ({"partition_columns": ["day"]}, r"must be True or False, not \['day'\]"),
-    ],
-)
-def test_setting_without_effect_is_refused(attributes, text):
-    with pytest.raises(UsageError, match=f"^Rows: partition_columns {text}"):
-        run_rows(write("in/day=1.csv", "n\n1\n"), **attributes)
+class Copy(Job):
+    records = "auto"
+
+    def map(self, document, row):
+        yield None, row
+
+
+class CopyBatches(Job):
+    records = "auto"
+
+    def map_batch(self, document, batch):
+        yield None, batch
+
+
+def copied(job, *inputs, **arguments):
+    return [row for _, row in run(job, *inputs, reducers=1, **arguments or {"on": "inline"})]
+
+
+@pytest.mark.parametrize("form", ["parquet", "csv"])
+def test_batches_get_the_columns(form):
+    assert sorted(copied(CopyBatches, save_dataset(form)), key=lambda row: row["n"]) == ROWS
+
+
+@pytest.mark.parametrize("name", ["a.parquet", "a.csv", "a.jsonl"])
+def test_batches_keep_a_column_that_the_file_has(name):
+    save_table("in/day=monday/n=7/a.parquet", {"day": [5]})
+    write("in/day=monday/n=7/a.csv", "day\n5\n")
+    write("in/day=monday/n=7/a.jsonl", '{"day": 5}\n')
+
+    class Typed(CopyBatches):
+        batch_columns = {"day": int, "n": int}  # noqa: RUF012
+
+    assert copied(Typed, f"in/*/*/{name}") == [{"day": 5, "n": 7}]
+
+
+def test_null_in_a_parquet_file_stays_null():
+    assert run_rows(save_table("day=1/a.parquet", {"day": [1, None]})) == [
+        {"day": 1},
+        {"day": None},
+    ]
+
+
+@pytest.mark.parametrize("arguments", [{"on": "inline"}, {"workers": 2}])
+@pytest.mark.parametrize("job", [Copy, CopyBatches])
+def test_folders_of_the_working_directory_are_no_columns(job, arguments, monkeypatch):
+    for rate in "12":
+        save_table(f"rate={rate}/in/day=1/a.parquet", {"n": [1]})
+    monkeypatch.chdir("rate=1")
+    for name in ("in", Path("in").absolute()):
+        assert copied(job, name, **arguments) == [{"n": 1, "day": "1"}]
+    assert [row["rate"] for row in copied(job, "..", **arguments)] == ["1", "2"]
+
+
+def test_resumed_job_keeps_its_columns_in_another_working_directory(monkeypatch):
+    inputs, out = map(os.path.abspath, (write("rate=1/a.jsonl", '{"n": 1}\n'), "out"))
+    request = client.Request(f"{__name__}:Copy", (inputs,), out, on="inline", output_format="jsonl")
+    leave_killed_job(request)
+    monkeypatch.chdir("rate=1")
+    client.run(request._replace(resume=True))
+    assert list(read_output(out)) == [{"n": 1, "rate": "1"}]
+
+
+def test_secrets_of_a_url_are_no_columns():
+    assert partitions_of("https://me:pass=word@host/day=1/a.csv?token=x/y") == {"day": "1"}

@@ -21,7 +21,7 @@ INTEGERS = [0, 6, -1, 2**53 + 1, 2**60, -(2**63), 2**64 + 1, 10**25 + 1]
 
 
 class Tables:
-    """Makes a random table. That of the same seed with the unit "us" has its nanoseconds cut."""
+    """Makes a random table. That of the same seed with the unit "us" has the same values."""
 
     def __init__(self, seed: int, unit: str) -> None:
         self.rng, self.unit = Random(seed), unit
@@ -74,7 +74,7 @@ class Tables:
             return lambda: rng.choice([low, high, rng.randint(low, high), rng.randint(0, 9)])
 
         def fine(low, high):
-            return lambda: between(low, high)() // (1 if unit == "ns" else 1000)
+            return lambda: int(Decimal(between(low, high)()) / 1000) * (1000 if unit == "ns" else 1)
 
         def decimal(digits, scale):
             make = between(1 - 10**digits, 10**digits - 1)

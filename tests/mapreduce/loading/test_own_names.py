@@ -16,7 +16,7 @@ PLAIN_NAMES = """
     batch_columns combine counters_of csv_columns csv_comment csv_delimiter csv_escape csv_quote
     csv_skip_lines increment input_name input_path keys line map map_batch native native_pairs
     options output_columns output_format parquet_columns parquet_structs partition
-    partition_columns record_bytes records reduce result_of secondary_sort settings shipped_files
+    record_bytes records reduce result_of secondary_sort settings shipped_files
     shipped_path side_result split_bytes total_order
 """
 """A new name may clash with one of a user's job: see "A setting or a hook of jobs" in
@@ -106,7 +106,6 @@ def reader_of(name):
         ("csv_skip_lines", 1),
         ("csv_comment", "E"),
         ("parquet_columns", ["town"]),
-        ("partition_columns", True),
     ],
 )
 def test_setting_that_a_method_reads_is_refused(name, value):

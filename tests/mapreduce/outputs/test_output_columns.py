@@ -118,12 +118,10 @@ def test_field_of_a_named_tuple_is_not_written_under_another_name(columns, pair)
         written([pair], "csv", columns)
 
 
-def test_whole_dicts_that_may_be_records_give_a_warning_unless_declared():
+def test_dicts_stay_whole_if_only_some_have_the_name_of_the_column():
     pairs = [("k", {"a": 2, "b": 1, "z": 1}), ("l", {"z": 1})]
-    (warning,) = run(emitting(pairs, ("a", "b")), "jsonl").warnings
-    assert warning.startswith("the column 'b' holds whole dicts")
+    assert not run(emitting(pairs, ("a", "b")), "jsonl").warnings
     assert cells(read_output("out")) == [list(pair) for pair in pairs]
-    assert not run(emitting(pairs, {"a": str, "b": dict}), "jsonl", force=True).warnings
 
 
 def test_records_with_their_key_are_not_written_whole():

@@ -106,13 +106,11 @@ def test_outputs_hold_the_table(seed):
     expected = [dict.fromkeys(names) | row for row in plain] if declared else plain
     assert repr(found) == repr(expected) == repr(list(read_output("jsonl")))
 
-    warnings = run(job, "csv", "csv", **fields).warnings
+    assert not run(job, "csv", "csv", **fields).warnings
     cells = [{name: as_cell(row.get(name)) for name in names} for row in plain]
     assert all(read_csv(text).fieldnames == names for text in texts_of("csv"))
     assert [row for text in texts_of("csv") for row in read_csv(text)] == cells
     assert list(read_output("csv")) == cells
-    texts = [*names, *(cell for row in cells for cell in row.values())]
-    assert len(warnings) == any(map(looks_like_formula, texts))
 
     run(job, "csv", "sheet", spreadsheet=True, **fields)
     rows = [row for text in texts_of("sheet") for row in read_csv(text[1:])]

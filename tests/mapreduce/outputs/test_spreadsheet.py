@@ -1,4 +1,4 @@
-"""`--spreadsheet` in LibreOffice, and the warning of plain CSV about formulas."""
+"""`--spreadsheet` in LibreOffice, and formulas in plain CSV."""
 
 import shutil
 from datetime import date
@@ -117,7 +117,7 @@ def test_pipeline_top_and_resume():
     assert run(Formulas, "csv", spreadsheet=True, resume=True).notes == {"complete": True}
     with pytest.raises(RefusedError, match="other --format"):
         run(Formulas, "csv", resume=True)
-    assert len(run(Formulas, "csv", force=True).warnings) == 1
+    assert not run(Formulas, "csv", force=True).warnings
 
 
 def test_small_word_count_as_the_input_of_another_job():
@@ -142,31 +142,18 @@ def test_other_formats_are_refused(form, out):
 @pytest.mark.parametrize(
     "text", ["=1+1", "+a", "-1+1", "@SUM(1)", " \t=A", "\n=A", "-1,1", "-1\n1"]
 )
-def test_plain_csv_is_exact_and_warns_once(text):
+def test_plain_csv_is_exact(text):
     summary = run(emitting([("k", text)] * 3), "csv")
-    (warning,) = summary.warnings
-    assert warning.startswith("the column 'value' of the CSV output has text that a spreadsheet")
     cell = f'"{text}"' if {",", "\n"} & set(text) else text
     assert set(contents("out").values()) == {f"key,value\nk,{cell}\n".encode()}
-    assert not summary.counters
+    assert (summary.counters, summary.warnings) == ({}, ())
 
 
-def test_formula_in_the_header_or_from_a_kernel_gives_the_warning():
-    assert "'=A1'" in run(emitting([("k", {"=A1": 1})]), "csv").warnings[0]
-    Path("in.txt").write_text("=A1\n")
-    assert len(run("sort", "csv", force=True, compress="gzip").warnings) == 1
-
-
-def test_numbers_and_other_text_give_no_warning():
-    values = [-1, -1.5, -1e-07, "+49", "-", "", "a,=1", "a\n=1", "a-b", date(2024, 1, 2), [1, -2]]
-    assert not run(emitting([("k", value) for value in values]), "csv").warnings
-    assert not run(emitting([("k", "=1")]), "jsonl", force=True).warnings
-
-
-def test_killed_job_keeps_its_warning_and_its_format():
+def test_killed_job_keeps_its_format():
     Path("in.txt").write_text("=A1\n")
     with killed_at("publish renamed"):
         run("sort", "csv")
     with pytest.raises(RefusedError, match="its --format"):
         run("sort", "csv", resume=True, spreadsheet=True)
-    assert len(run("sort", "csv", resume=True).warnings) == 1
+    run("sort", "csv", resume=True)
+    assert [row["key"] for row in read_output("out")] == ["=A1"]

@@ -284,8 +284,7 @@ def test_output_formats(cluster, project, form):
 
 def test_second_round_for_the_columns_with_a_hidden_manifest(cluster, project):
     fields = {"output_format": "csv", "manifest": "hidden", "reducers": 1}
-    (warning,) = compare(cluster, job("OptionalField"), "few", **fields).warnings
-    assert "for a formula" in warning
+    compare(cluster, job("OptionalField"), "few", **fields)
     assert files_of("spark")["mr-out-0.csv"] == b"sum,word\n,bad\n,one\n=1+2,three\n,two\n"
 
 

@@ -12,7 +12,7 @@ import json
 import re
 from collections.abc import Callable, Mapping, Sequence
 from io import StringIO
-from typing import Any
+from typing import Any, cast
 
 import pyarrow as pa
 
@@ -21,7 +21,8 @@ from engine.kernels.lines import count_lines, is_utf8
 from engine.mapreduce.inputs.blocks import BYTE_ORDER_MARK, Block, OnUnreadable, RecordReader
 from engine.mapreduce.inputs.input_warnings import BATCH_FIELD
 from engine.mapreduce.inputs.records.parquet_records import batch_of
-from engine.mapreduce.inputs.records.partitions import partitions_of
+from engine.mapreduce.inputs.records.partitions import added_columns
+from engine.mapreduce.inputs.records.record_formats import FORMATS
 from engine.mapreduce.job import BATCH_TYPES
 from engine.mapreduce.messages import InputNote
 from engine.mapreduce.outputs.arrow_arrays import ERRORS, column_of
@@ -50,18 +51,23 @@ class BatchReader:
     def read(self, reader: RecordReader, block: Block, on_unreadable: OnUnreadable) -> Batch:
         """Convert a block to an Arrow batch. Records that cannot be read are reported to
         `on_unreadable`, and left out."""
-        partitions = partitions_of(block.document.path) if reader.reading.partition_columns else {}
-        types = {name: kind for name, kind in self._types.items() if name not in partitions}
-        read = getattr(self, f"_read_{block.document.format}".replace("-", "_"), self._read_records)
+        form = block.document.format
+        is_json = form in ("jsonl", "json")
+        partitions = added_columns(reader.reading, block) if FORMATS[form].has_fields else {}
+        if form == "csv" and partitions:
+            own = cast(Any, reader).field_names(block, 0)
+            partitions = {name: value for name, value in partitions.items() if name not in own}
+        types = {n: kind for n, kind in self._types.items() if is_json or n not in partitions}
+        read = getattr(self, f"_read_{form}".replace("-", "_"), self._read_records)
         table, indexes = read(reader, block, types, on_unreadable)
-        for name in types if block.document.format in ("jsonl", "json") and indexes else ():
+        for name, value in partitions.items():
+            if not is_json or table[name].null_count:
+                column = pa.repeat(pa.scalar(value, pa.string()), len(indexes))
+                table = _filled(table, name, self._cast(block, name, column))
+        for name in types if is_json and indexes else ():
             is_fine = table[name].null_count < len(table) or _has_key(block, name)
             is_fine |= reader.reading.selection.skips_unreadable
             reader.reading.note(InputNote(BATCH_FIELD, name, int(is_fine)))
-        for name, value in partitions.items():
-            if name not in table.schema.names and (name in self._types or not self._types):
-                column = pa.repeat(pa.scalar(value, pa.string()), len(indexes))
-                table = table.append_column(name, self._cast(block, name, column))
         if self._types:
             table = table.select(list(self._types))
         return next(iter(table.combine_chunks().to_batches()), None), indexes
@@ -191,6 +197,13 @@ def _has_key(block: Block, name: str) -> bool:
     """Return whether a block of JSON has a key, even if all its values are null."""
     spellings = {json.dumps(name, ensure_ascii=escapes).encode() for escapes in (True, False)}
     return any(re.search(re.escape(key) + rb"\s*:", block.data) for key in spellings)
+
+
+def _filled(table: Any, name: str, column: Any) -> Any:
+    """Add a column to a table. If the table has one of that name, only its nulls are replaced."""
+    if (index := table.schema.get_field_index(name)) < 0:
+        return table.append_column(name, column)
+    return table.set_column(index, name, table[name].fill_null(column))
 
 
 def table_of_list(records: list[Any], format_name: str, wanted: set[str]) -> Any:

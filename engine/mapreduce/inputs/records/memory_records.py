@@ -19,7 +19,6 @@ from engine.mapreduce.inputs.document_counts import PLAIN
 from engine.mapreduce.inputs.records.field_reader import BLANK_LINE, Extracted, FieldReader
 from engine.mapreduce.inputs.records.parquet_records import batch_of, readable_rows
 from engine.mapreduce.outputs.pair_files import decode_pairs
-from engine.mapreduce.outputs.parquet_values import ON_CUT
 
 
 class _PartReader(RecordReader):
@@ -120,17 +119,6 @@ class TableReader(_PartReader):
 
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
         """Return the rows as dicts."""
-
-        def refuse(kind: Any) -> None:
-            raise UsageError(
-                f"{block.document.name} has a column of {kind}, whose nanoseconds the values of "
-                "Python would lose; cast it to microseconds, or read it with map_batch."
-            )
-
-        token = ON_CUT.set(None if self.reading.batches else refuse)
-        try:
-            records = readable_rows(self.batch(block), on_unreadable)
-        finally:
-            ON_CUT.reset(token)
+        records = readable_rows(self.batch(block), on_unreadable)
         self._check_pairs(block, records)
         return records

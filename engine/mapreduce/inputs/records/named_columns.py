@@ -1,4 +1,4 @@
-"""Checks before a job starts that `parquet_columns` and `partition_columns` match its inputs.
+"""Checks before a job starts that `parquet_columns` matches its inputs.
 
 It is enough if each column exists in one input, because the tables of a join have different
 columns, and so may old and new files of one table. Files are opened only until all columns are
@@ -18,15 +18,14 @@ from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import InputFile
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.records.partitions import partitions_of
-from engine.mapreduce.inputs.records.record_formats import AUTO, FORMATS, MEMORY_SUFFIXES
+from engine.mapreduce.inputs.records.record_formats import MEMORY_SUFFIXES
 from engine.mapreduce.inputs.task_input import BLOCK_BYTES, read_whole
 
 _LISTED_CHARACTERS = 1000
 
 
 def check_named_columns(app: str, inputs: InputList, documents: DocumentReader) -> None:
-    """Raise UsageError if `parquet_columns` names a column that no input has, or if
-    `partition_columns` is set although no input lies below a partition folder such as `day=1`.
+    """Raise UsageError if `parquet_columns` names a column that no input has.
 
     This opens input files, and so may also raise the errors of reading them.
     """
@@ -43,13 +42,8 @@ def check_named_columns(app: str, inputs: InputList, documents: DocumentReader) 
             return
         partitions |= partitions_of(path)
         missing = [one for one in missing if one not in partitions and one not in parquet.columns]
-        if not missing and (partitions or not reading.partition_columns):
+        if not missing:
             return
-    if not missing:
-        raise UsageError(
-            f"{app}: partition_columns is set, but no input is below a folder with a name like "
-            "day=1; check the inputs, or remove the setting."
-        )
     if not parquet.columns:
         raise UsageError(
             f"{app}: parquet_columns is set, but no input is read as Parquet; "
@@ -67,15 +61,6 @@ def _check_settings(app: str, reading: Reading) -> None:
         raise UsageError(
             f'{app}: parquet_columns must be a list of names, such as ["id", "address.city"], '
             f"not {names!r:.80}."
-        )
-    if not isinstance(reading.partition_columns, bool):
-        given = f"{reading.partition_columns!r:.80}"
-        raise UsageError(f"{app}: partition_columns must be True or False, not {given}.")
-    has_fields = reading.records == AUTO or FORMATS[reading.records].has_fields
-    if reading.partition_columns and not has_fields:
-        raise UsageError(
-            f'{app}: partition_columns needs records = "parquet", "csv", "jsonl" or "auto", not '
-            f'"{reading.records}"; other jobs find the folders in self.input_path.'
         )
 
 

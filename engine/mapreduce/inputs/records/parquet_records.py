@@ -39,7 +39,7 @@ from engine.mapreduce.inputs.records.parquet_fields import (
 from engine.mapreduce.inputs.records.record_formats import PARQUET_MAGIC, format_advice
 from engine.mapreduce.inputs.splits import SPLIT_BYTES_MIN
 from engine.mapreduce.job import Job
-from engine.mapreduce.outputs.parquet_values import ipc_bytes, rows_of
+from engine.mapreduce.outputs.parquet_values import LostNanoseconds, ipc_bytes, rows_of
 
 _BATCH_ROWS, _FIELD_BATCH_ROWS, _ARROW_BATCH_ROWS = 1024, 8192, 65536
 _BATCH_BYTES = 1 << 20
@@ -227,6 +227,14 @@ def _row_groups(table: Any) -> list[Any]:
     return list(map(metadata.row_group, range(metadata.num_row_groups)))
 
 
+def _int96_columns(table: Any) -> list[str]:
+    """Return the paths of the INT96 columns of a `ParquetFile`, unless Spark has written it: its
+    times have only microseconds."""
+    if b"org.apache.spark.version" in (table.metadata.metadata or ()):
+        return []
+    return [column.path for column in table.schema if column.physical_type == "INT96"]
+
+
 def _column_paths(fields: Any, prefix: str = "") -> Iterator[str]:
     """Yield the names of the columns, and `a.b` for the field `b` of a struct `a`."""
     from pyarrow.types import is_struct
@@ -300,6 +308,9 @@ class _Cursor:
         self._starts = list(accumulate(counts, initial=0))
         self.rows: int = self._starts[-1]
         self.schema = self._file.schema_arrow
+        self._int96 = _int96_columns(self._file)
+        if self._int96:
+            self._in_nanoseconds = _open(document.path, file, document.location, "ns")
         self.layout: tuple[Any, ...] = tuple(self.schema.names)
         """The value for `Document.layout`: the names of the file's columns or, if the job has
         `--field`, (path, type) of each column."""
@@ -360,13 +371,41 @@ class _Cursor:
             # A dictionary has the values up to the end of its batch, and may reach the output.
             has_dictionary = any("dictionary<" in str(kind) for kind in self.schema.types)
             rows = min(fitting, _FIELD_BATCH_ROWS) if has_dictionary else wanted
-        if at_once and (location := self.document.location):
+        if self._has_int96_nanoseconds(number):
+            self._batches = self._in_nanoseconds.iter_batches(rows, [number], self._columns, False)
+        elif at_once and (location := self.document.location):
             from engine.mapreduce.inputs.records.parquet_chunks import read_group
 
             self._batches = read_group(self._file, location, number, self._columns, rows)
         else:
             self._batches = self._file.iter_batches(rows, [number], self._columns, False)
         self._rest = None
+
+    def _has_int96_nanoseconds(self, number: int) -> bool:
+        """Return whether the INT96 timestamps of a row group must be read in nanoseconds.
+
+        They are otherwise read in microseconds, since nanoseconds overflow outside the years 1677
+        to 2262. Raises UsageError if neither unit holds them.
+        """
+        import pyarrow
+
+        selected = tuple(f"{name}." for name in self._columns) if self._columns is not None else ""
+        if not (names := [path for path in self._int96 if f"{path}.".startswith(selected)]):
+            return False
+        coarse, fine = (
+            file.read_row_group(number, names, use_threads=False)
+            for file in (self._file, self._in_nanoseconds)
+        )
+        if coarse.cast(fine.schema, safe=False).equals(fine):  # both overflow in the same way
+            return False
+        try:
+            coarse.cast(fine.schema)
+        except pyarrow.ArrowInvalid:
+            raise UsageError(
+                f"{self.document.path} has INT96 times with nanoseconds and others outside the "
+                "years 1677 to 2262, and no type holds both; leave one kind out, or round them."
+            ) from None
+        return True
 
 
 def batch_of(block: Block) -> Any:
@@ -389,12 +428,13 @@ def readable_rows(batch: Any, on_unreadable: OnUnreadable) -> list[Any]:
         try:
             records += rows_of(batch.slice(number, 1))
         except (ValueError, OverflowError) as error:
-            on_unreadable(number, f"Python cannot represent one of its values ({error})")
+            reason = f"Python cannot represent one of its values ({error})"
+            on_unreadable(number, str(error) if type(error) is LostNanoseconds else reason)
             records.append("")
     return records
 
 
-def _open(path: str, file: BinaryIO, location: str = "") -> Any:
+def _open(path: str, file: BinaryIO, location: str = "", int96_unit: str = "us") -> Any:
     """Open `file` as a `pyarrow.parquet.ParquetFile`. If its local path is given as `location`,
     pyarrow opens that itself, so the result stays usable after `file` is closed."""
     try:
@@ -417,7 +457,7 @@ def _open(path: str, file: BinaryIO, location: str = "") -> Any:
         buffer_size=_BUFFER_BYTES,
         pre_buffer=False,
         page_checksum_verification=True,
-        coerce_int96_timestamp_unit="us",  # nanoseconds overflow outside the years 1677 to 2262
+        coerce_int96_timestamp_unit=int96_unit,
     )
 
 

@@ -124,7 +124,6 @@ class Orders(JoinJob):
 
 class PartitionedOrders(Orders):
     left_input = "users*"
-    partition_columns = True
     output_format = "parquet"
 
     def map_left(self, row):
