@@ -16,6 +16,8 @@ from releases.builds import previous_text
 NAMES = run_path(str(ROOT / ".ci/source_names.py"))
 SOURCE = NAMES["Source"](ROOT)
 PAGE = (ROOT / "docs/api.md").read_text()
+REMOVED = {("Job", "partition_columns")}
+"""Members of the previous release that are gone, each with a step in the changelog."""
 
 
 def entries(page: str) -> Iterator[tuple[str, str, str, str]]:
@@ -60,6 +62,8 @@ def accepts(node: ast.AST, signature: str) -> bool:
 def broken(page: str) -> Iterator[str]:
     """Yield the entries of an API page that `import *` no longer gives, or whose calls now fail."""
     for module, name, member, shown in entries(page):
+        if (name, member) in REMOVED:
+            continue
         if name not in import_module(module).__all__ or not hasattr(import_module(module), name):
             yield name
             continue
