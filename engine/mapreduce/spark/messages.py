@@ -69,6 +69,8 @@ class TaskSettings(Record):
     layout: bytes = b""
     """If the job's tasks are repeated because they guessed wrongly which parts of a pair go into
     which of the `output_columns`: the right answer. See `outputs.output_notes`."""
+    withheld_protocols: tuple[str, ...] = ()
+    """The protocols for which the driver has settings of fsspec that it does not send."""
 
 
 class TaskCall(Record):
@@ -102,7 +104,7 @@ class Submission(Record):
     tasks: int
     partitions: int
     fsspec_settings: dict[str, str]
-    """The driver's settings of fsspec, for reading URLs.
+    """The driver's settings of fsspec for the protocols of the job's URLs.
 
     They may hold credentials, so they reach executors only inside the task function. They are never
     put into a file, a row or a setting of Spark, which its logs and pages would show.

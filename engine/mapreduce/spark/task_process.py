@@ -26,6 +26,7 @@ from engine.mapreduce.execution.shuffle_reader import ShuffleReader
 from engine.mapreduce.execution.task_runner import make_executor
 from engine.mapreduce.execution.worker_start import start_job, tune_gc
 from engine.mapreduce.inputs.input_files import Identity, InputFile, is_local
+from engine.mapreduce.inputs.remote.program_settings import refuse_withheld
 from engine.mapreduce.job import Job, hooks_of
 from engine.mapreduce.loading import import_guard, written_files  # noqa: F401
 from engine.mapreduce.messages import NO_RUN, JobConfig, Map, Reduce
@@ -188,6 +189,8 @@ class _Work:
         config = self._config._replace(scratch=scratch, parts_path=parts, timed=timed)
         config = self._archive.enter(config)
         if self.job is None:
+            if self._settings.withheld_protocols:
+                refuse_withheld(self._settings.withheld_protocols)
             self.job = start_job(config, folder=self._call.root)
         self._executor = make_executor(config, self._page, self.job)
         self._cleanup.callback(self._executor.abandon)

@@ -10,7 +10,7 @@ from typing import Any
 
 from engine.errors import EngineError, JobFailed
 from engine.mapreduce.inputs.file_types import SKIPPABLE
-from engine.mapreduce.inputs.remote.program_settings import fsspec_settings
+from engine.mapreduce.inputs.remote.program_settings import settings_for
 from engine.mapreduce.messages import INPUT_ERRORS
 from engine.mapreduce.request import MEMORY_BYTES, Request
 from engine.mapreduce.spark.messages import (
@@ -39,6 +39,9 @@ class TaskSender:
     ) -> None:
         self._session, self._request = session, request
         self._archive, self._shared = archive, shared
+        options = dict(getattr(request.loaded or request.job, "options", None) or {})
+        values = map(str, (options | dict(request.options)).values())
+        self._fsspec, self._withheld = settings_for((*request.inputs, shared.path, *values))
 
     def check_executors(self) -> None:
         """In a new session, run a test task to see that executors can start and write to the shared
@@ -71,6 +74,7 @@ class TaskSender:
             shared.new_path("failure"),
             shared.new_path("arguments"),
             tuple(accumulate(map(len, arguments), initial=0)),
+            withheld_protocols=self._withheld,
             **fields,
         )
         shared.write(settings.arguments_path, b"".join(arguments))
@@ -81,7 +85,7 @@ class TaskSender:
             pack(settings),
             len(tasks),
             request.reducers,
-            fsspec_settings(),
+            self._fsspec,
         )
         line = StatusLine(title or kind, request, monotonic())
         try:

@@ -471,6 +471,18 @@ class TestClassic:
 # --- Spark Connect -------------------------------------------------------------------------------
 
 
+OPENS_A_URL = """
+import fsspec
+from engine.mapreduce import Job
+
+class Own(Job):
+    options = {"table": ""}
+
+    def map(self, document, line):
+        yield fsspec.filesystem("memory").storage_options["password"], 1
+"""
+
+
 class TestConnect:
     @pytest.fixture(scope="class")
     @classmethod
@@ -540,6 +552,20 @@ class TestConnect:
         found = objects_of(s3, bucket, str(rows))
         assert_as_local(found, *words[:2], output_format=form)
         assert totals[1] - totals[0] < 300_000 < max(map(len, found.values()))
+
+    def test_own_url_gets_settings_only_as_an_option(self, cluster, bucket, capsys, monkeypatch):
+        from fsspec.config import conf
+
+        monkeypatch.setitem(conf, "memory", {"password": SECRET})
+        Path("own.py").write_text(OPENS_A_URL)
+        command = InProcess(capsys, "mr", "run")
+        words = ("own.py", "cities.csv", "--reducers", 1, "--on", cluster.connect)
+        ran = command(*words, "--out", "refused")
+        assert ran.code == 1
+        assert "opens memory://, whose fsspec settings are not sent" in ran.err
+        ran = command(*words, "--out", "out", "--set", "table=memory://table")
+        assert ran.code == 0, ran.err
+        assert SECRET in Path("out/mr-out-0").read_text()
 
     def test_own_output_inside_the_input_gives_no_warning(self, cluster, s3, bucket, capsys):
         for folder in ("out", "killed"):

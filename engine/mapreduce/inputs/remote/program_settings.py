@@ -6,6 +6,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Iterator
 
+from engine.errors import UsageError
 from engine.mapreduce.request import NotForWorkers
 from engine.static_typing import Any
 
@@ -30,6 +31,52 @@ def fsspec_settings() -> dict[str, str]:
         except TypeError, ValueError:
             continue
     return found
+
+
+def settings_for(texts: Iterable[str]) -> tuple[dict[str, str], tuple[str, ...]]:
+    """Return the `fsspec_settings` that the URLs in `texts` need, and the names of the protocols
+    whose settings are left out."""
+    if not (settings := fsspec_settings()):
+        return {}, ()
+    import re
+
+    from fsspec import get_filesystem_class
+
+    # Each part of a chain such as zip::s3://… counts, but not a URL in a path or a query.
+    scheme = re.compile(r"(?<![\w+./=?&-])[A-Za-z][\w+.-]*(?=://|::)")
+    needed = {"file", *(name for text in texts if "://" in text for name in scheme.findall(text))}
+    for name in list(needed):
+        try:
+            aliases = get_filesystem_class(name).protocol  # fsspec applies the settings of all
+        except ImportError, ValueError:
+            continue
+        needed.update([aliases] if isinstance(aliases, str) else aliases)
+    sent = {protocol: text for protocol, text in settings.items() if protocol in needed}
+    return sent, tuple(sorted(settings.keys() - needed))
+
+
+class _Withheld:
+    """Stand-in for the settings of a protocol, which raises an error when fsspec reads them."""
+
+    def __init__(self, protocol: str) -> None:
+        self._url = f"{protocol}://"
+
+    def keys(self) -> None:
+        raise UsageError(
+            f"The job's code opens {self._url}, whose fsspec settings are not sent to Spark, since "
+            "no input, output or option has such a URL; make the URL an option of the job."
+        )
+
+
+def refuse_withheld(protocols: Iterable[str]) -> None:
+    """On an executor, make fsspec fail for these protocols unless it has its own settings for them.
+    With its defaults instead of the driver's settings, a job might read another server."""
+    try:
+        from fsspec.config import conf
+    except ImportError:
+        return
+    for protocol in protocols:
+        conf.setdefault(protocol, _Withheld(protocol))
 
 
 def fsspec_variables() -> dict[str, str]:
