@@ -7,8 +7,8 @@ a few clients, and adds the safeguards that this server lacks:
   read it through a browser under another name (DNS rebinding).
 * A request has no body, and must be complete within seconds.
 * The number of connections is limited.
-* GET changes nothing. A server with actions, which are POST requests, requires a secret token in
-  every URL, because all users of the computer can connect to it.
+* GET changes nothing. A server that shows users' records, or has actions, which are POST requests,
+  requires a secret token in every URL, because all users of the computer can connect to it.
 """
 
 from __future__ import annotations
@@ -170,18 +170,20 @@ other errors only the standard phrase is sent."""
 class HttpServer(ThreadingHTTPServer):
     """HTTP server; the functions in `paths` (GET) and `actions` (POST) are called from threads.
 
-    With `actions`, every request needs the query `token=` with the server's `token`. An action that
-    raises an `EngineError` is answered with its message and status 409. Raises RefusedError if the
-    port is in use.
+    With `actions` or `is_private`, every request needs the query `token=` with the server's
+    `token`. An action that raises an `EngineError` is answered with its message and status 409.
+    Raises RefusedError if the port is in use.
     """
 
     daemon_threads = True
     block_on_close = False
     request_queue_size = CONNECTIONS_MAX
 
-    def __init__(self, port: int, paths: Paths, actions: Paths | None = None) -> None:
+    def __init__(
+        self, port: int, paths: Paths, actions: Paths | None = None, *, is_private: bool = False
+    ) -> None:
         self.paths, self.actions = paths, actions or {}
-        self.token = token_urlsafe(TOKEN_BYTES) if self.actions else ""
+        self.token = token_urlsafe(TOKEN_BYTES) if self.actions or is_private else ""
         self._open: dict[socket.socket, float] = {}
         """Open connections with their start times; changed by atomic operations from several
         threads."""

@@ -56,9 +56,9 @@ def page_head(start: str, title: str, style: str, *, saved: bool) -> str:
     )
 
 
-def render_page(status: Status, *, live: bool) -> bytes:
+def render_page(status: Status, *, live: bool, query: str = "") -> bytes:
     """Return the whole status page of a job as HTML. With `live`, the page keeps updating itself
-    until the job ends."""
+    until the job ends, and its links end with `query`."""
     head = page_head(HEAD, _title(status), STYLE, saved=not live)
     head += f"<h1>{escape_text(status['job'])} <span>· engine mr</span></h1>\n"
     tail = "</main>\n</body>\n</html>\n"
@@ -68,10 +68,11 @@ def render_page(status: Status, *, live: bool) -> bytes:
             "This is its last known state.</p>\n"
         )
         tail = f"</main>\n<script>{SCRIPT}</script>\n</body>\n</html>\n"
-    return f"{head}<main>\n".encode() + render_content(status, live=live) + tail.encode()
+    content = render_content(status, live=live, query=query)
+    return f"{head}<main>\n".encode() + content + tail.encode()
 
 
-def render_content(status: Status, *, live: bool) -> bytes:
+def render_content(status: Status, *, live: bool, query: str = "") -> bytes:
     """Return the HTML for the parts of the status page that change while the job runs. It always
     has the same top-level elements, each with an ID, so that the page's script can replace them one
     by one."""
@@ -89,7 +90,7 @@ def render_content(status: Status, *, live: bool) -> bytes:
     parts = [_verdict(status), _facts(status)]
     parts += [f'<section id="{name}">{html}</section>' for name, html in sections.items()]
     started = strftime("%Y-%m-%d %H:%M:%S %Z", localtime(status["started_at"]))
-    link = '<a href="status.json">as JSON</a>' if live and not has_ended(status) else ""
+    link = f'<a href="status.json{query}">as JSON</a>' if live and not has_ended(status) else ""
     parts.append(f'<footer id="footer" class="small"><span>Started {started}</span>{link}</footer>')
     return "\n".join(parts).encode()
 

@@ -35,6 +35,8 @@ class StatusResponder:
     """The latest status of a job, and the responses made from it; used by several threads."""
 
     def __init__(self) -> None:
+        self.query = ""
+        """Query with the server's token, for the links of the page."""
         self._changed = threading.Condition()
         self._data, self._received_at = b"", 0.0
         self._ended = False
@@ -82,7 +84,7 @@ class StatusResponder:
         status = self._status()
         with self._changed:
             self._responded(status)
-        return Response(HTML, render_page(status, live=True), POLICY)
+        return Response(HTML, render_page(status, live=True, query=self.query), POLICY)
 
     def next_response(self) -> Response:
         """Answer a browser's request for an update: wait for `REFRESH_SECONDS`, or until the job
@@ -93,7 +95,7 @@ class StatusResponder:
                 self._expected.pop()
             self._changed.wait_for(lambda: self._ended, REFRESH_SECONDS)
         status = self._status()
-        body = render_content(status, live=True)
+        body = render_content(status, live=True, query=self.query)
         with self._changed:
             self._held -= 1
             self._responded(status)
@@ -137,12 +139,13 @@ def serve_status(descriptor: int, parent: int | None, port: int) -> None:
     if not responder.receive(channel):
         return
     try:
-        server = HttpServer(port, paths)
+        server = HttpServer(port, paths, is_private=True)
     except RefusedError as error:
         send_packet(channel, str(error).encode())
         return
+    responder.query = f"?token={server.token}"
     threading.Thread(target=server.serve_forever, daemon=True).start()
-    send_packet(channel, f"{server.address}/".encode())
+    send_packet(channel, f"{server.address}/{responder.query}".encode())
     while responder.receive(channel):
         pass
     responder.finish()

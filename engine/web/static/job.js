@@ -5,7 +5,7 @@ async function follow() {
   while (!document.querySelector("[data-ended]")) {
     const next = document.createElement("template");
     try {
-      const response = await fetch("next.html");
+      const response = await fetch("next.html" + location.search);
       if (!response.ok) throw new Error(response.statusText);
       next.innerHTML = await response.text();
     } catch {

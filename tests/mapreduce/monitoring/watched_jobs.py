@@ -73,7 +73,7 @@ class Gate:
 
 def address_of(job) -> str:
     """Return the address that a program with `--status` prints."""
-    pattern = r"^engine: status page at (http://127\.0\.0\.1:\d+/)\n"
+    pattern = r"^engine: status page at (http://127\.0\.0\.1:\d+/\?token=\S+)\n"
     return eventually(
         lambda: re.search(pattern, job.stderr(), re.MULTILINE), description="address"
     )[1]
@@ -83,7 +83,7 @@ def status_at(address: str):
     """Return `/status.json` of this server."""
     connection = HTTPConnection(address.split("/")[2], timeout=WATCHDOG)
     try:
-        connection.request("GET", "/status.json")
+        connection.request("GET", f"/status.json?{address.partition('?')[2]}")
         return json.load(connection.getresponse())
     finally:
         connection.close()

@@ -81,6 +81,8 @@ def test_page_follows_a_job_through_a_death_to_its_end(tab, start, tmp_path):
         wait_for_text(tab, "#verdict", "Reduce")
         assert tab.run("document.title").startswith("Reduce")
         status = status_at(address)
+        link = "fetch(document.querySelector('#footer a').href).then(one => one.json())"
+        assert tab.run(link)["job"] == status["job"]
         sizes = status["steps"][0]["partition_bytes"]
         assert f"The largest is partition {sizes.index(max(sizes))} " in tab.text("#partitions")
         bars = tab.run("[...document.querySelectorAll('.plot rect')].map(r => r.getBBox().height)")
@@ -95,7 +97,7 @@ def test_page_follows_a_job_through_a_death_to_its_end(tab, start, tmp_path):
     wait_for_text(tab, "#verdict", "Done in")
     assert tab.run("document.getElementById('lost').hidden")
     assert_harmless(tab)
-    assert all(url.startswith((address, "data:")) for url in tab.requests)
+    assert all(url.startswith((address.partition("?")[0], "data:")) for url in tab.requests)
 
     live, loaded = tab.text("main"), len(tab.requests)
     report = (tmp_path / "out-report.html").as_uri()
