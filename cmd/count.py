@@ -3,12 +3,11 @@ page."""
 
 from __future__ import annotations
 
-import os
 import sys
 from itertools import chain, islice
 from time import monotonic
 
-from engine.errors import JobFailed, UsageError
+from engine.errors import EngineError, UsageError
 from engine.static_typing import TYPE_CHECKING, Any, Iterable, Iterator, Sequence
 from engine.terminal import Verbatim, print_lines, print_notice, terminal_width
 from engine_cmd.mr.flags import make_request, place_arguments, positive_int, reading_arguments
@@ -19,6 +18,8 @@ if TYPE_CHECKING:
 
     from engine.mapreduce.counting.table_file import TableFile
     from engine.mapreduce.counting.word_counts import WordCounts
+    from engine.mapreduce.request import Request
+    from engine.storage.result_file import ResultFile
     from engine_cmd.mr.flags import Declarations
 
 DESCRIPTION = """\
@@ -54,7 +55,7 @@ def main(argv: list[str]) -> int:
         parser = Parser(prog="engine count", description=DESCRIPTION, epilog=EXAMPLES)
         count_arguments(parser)
         flags = parser.parse_args(argv)
-    _count(flags)
+    _run(flags)
     return 0
 
 
@@ -95,7 +96,7 @@ def count_arguments(parser: Declarations) -> None:
     parser.exclusive_flags(
         {
             "--resume": "continue a count that was killed",
-            "--force": "replace an existing output file",
+            "--force": "replace an existing table, or a file at --html that is not such a page",
         }
     )
     reading_arguments(parser)
@@ -116,68 +117,77 @@ def _top(text: str) -> int:
     return ALL if text == "all" else positive_int(text)
 
 
-def _count(flags: Namespace) -> None:
+def _run(flags: Namespace) -> None:
+    from engine.mapreduce.inputs.input_files import without_file_scheme
+
+    if flags.out is None and (flags.output_format or flags.compress or flags.spreadsheet):
+        flags.out = "-"
+    flags.app = "wordcount"
+    if flags.out:
+        flags.out = without_file_scheme(flags.out)
+    request = make_request(flags)
+    if flags.html is None:
+        _count(flags, request, None)
+        return
+    page = _page_file(flags, request)
+    with page.without_earlier():
+        _count(flags, request, page)
+
+
+def _count(flags: Namespace, request: Request, page: ResultFile | None) -> None:
     from engine.mapreduce.counting.table_file import TableFile
     from engine.mapreduce.counting.word_counts import WordCounts
     from engine.mapreduce.counting.work_folder import WorkFolder
-    from engine.mapreduce.inputs.input_files import without_file_scheme
     from engine.runtime.termination import Termination
     from engine_cmd.mr.results import StdoutToStderr
 
     started_at = monotonic()
-    if flags.out is None and (flags.output_format or flags.compress or flags.spreadsheet):
-        flags.out = "-"
-    if flags.out == "-" and flags.json:
-        raise UsageError("The table and --json both need standard output; give --out FILE.")
-    flags.app = "wordcount"
-    if flags.out:
-        flags.out = without_file_scheme(flags.out)
     counts = WordCounts(
-        make_request(flags),
+        request,
         tuple(flags.against),
         collocations=flags.collocations,
         min_documents=flags.min_documents,
     )
     file = None if flags.out is None else TableFile(counts, flags.top or None)
-    if flags.html is not None:
-        _check_page(flags, counts)
-    result = file.path if file and file.path else flags.html
+    is_stdout = file is not None and file.is_stdout
+    if is_stdout and flags.json:
+        raise UsageError("The table and --json both need standard output; give --out FILE.")
+    result = file.path if file and not file.is_stream else None
+    if result is None and page and not page.is_stream:
+        result = page.name
     folder = WorkFolder(result, counts.requests[0])
     with Termination(), folder, counts.session():
-        with StdoutToStderr(flags.json or flags.out == "-"):
+        with StdoutToStderr(flags.json or is_stdout):
             counts.run(folder)
         for warning in counts.warnings():
             print_notice(warning)
-        if flags.html is not None:
-            _write_page(flags.html, counts)
-        if file is not None:
-            file.write(folder)
+        if page is not None:
+            from engine.web.count_page import render_page
+
+            page.write(render_page(counts))
+        try:
+            if file is not None:
+                file.write(folder)
+        except EngineError, KeyboardInterrupt:
+            if page is not None:
+                page.remove()
+            raise
         _print_result(flags, counts, file, monotonic() - started_at)
 
 
-def _check_page(flags: Namespace, counts: WordCounts) -> None:
-    from engine.mapreduce.counting.result_paths import check_result_path
-    from engine.mapreduce.counting.work_folder import existing_file
-    from engine.web.count_page import HEAD
-    from engine.web.job_report import is_replaceable
+def _page_file(flags: Namespace, request: Request) -> ResultFile:
+    from os.path import realpath
 
-    check_result_path("--html", flags.html, counts.requests)
-    if flags.out and os.path.realpath(flags.out) == os.path.realpath(flags.html):
+    from engine.mapreduce.result_paths import job_result_file
+    from engine.web.count_page import PAGE
+
+    requests = [request, request._replace(inputs=tuple(flags.against))]
+    page = job_result_file(
+        "--html", flags.html, PAGE, requests, force=flags.force, makes_folder=True
+    )
+    if flags.out and realpath(flags.out) == page.path and not page.is_stream:
         raise UsageError(f"--out and --html both name {flags.html}; give two files.")
-    if os.path.exists(flags.html) and not flags.force and not is_replaceable(flags.html, HEAD):
-        raise existing_file(flags.html)
-
-
-def _write_page(path: str, counts: WordCounts) -> None:
-    from engine.storage.files import write_atomically
-    from engine.web.count_page import render_page
-
-    page, path = render_page(counts), os.path.realpath(path)
-    try:
-        os.makedirs(os.path.dirname(path), exist_ok=True)
-        write_atomically(path, page)
-    except OSError as error:
-        raise JobFailed(f"{path} cannot be written: {error.strerror}.") from error
+    return page
 
 
 # --- printing ------------------------------------------------------------------------------------
@@ -186,7 +196,7 @@ def _write_page(path: str, counts: WordCounts) -> None:
 def _print_result(
     flags: Namespace, counts: WordCounts, file: TableFile | None, seconds: float
 ) -> None:
-    from engine.mapreduce.counting.result_paths import shown_path
+    from engine.mapreduce.result_paths import shown_path
     from engine_cmd.mr.results import documents_line, summary_lines
 
     rows: Iterable[tuple[Any, ...]]
@@ -196,7 +206,7 @@ def _print_result(
         rows = chain(first, rest)
     else:
         first = file.first_rows
-        rows = first if file.path and counts.by is None else ()
+        rows = first if not file.is_stdout and counts.by is None else ()
     places = {"table": file.path if file else None, "page": flags.html}
     paths = {name: shown_path(path) for name, path in places.items() if path}
     summaries = counts.summaries
@@ -225,7 +235,7 @@ def _print_result(
     if not first:
         lines.append(f"the table has no rows; {counts.advice_for_empty_table()}")
     lines += [f"{name} in {path}" for name, path in paths.items()]
-    print_lines(*lines, stderr=flags.out == "-")
+    print_lines(*lines, stderr=file is not None and file.is_stdout)
     table = map(Verbatim, _aligned(counts.columns, rows))
     while batch := list(islice(table, 1000)):
         print_lines(*batch)

@@ -27,9 +27,6 @@ from engine_cmd.plain_flags import DESCRIBE, STDOUT_NAMES
 PATH_METAVARS = ("FILE", "DIR", "OUT", "KEYS", "STORE", "CERT", "CA", "KEYFILE")
 """Metavars of arguments that name a file or a folder."""
 DASH_ADVICE = "a path, such as ./- for the name -"
-WRITTEN_IN_PLACE = ("html", "trace")
-"""Options whose file is written directly, not replaced by a rename, so that they may name
-/dev/stdout."""
 
 
 class Described(BaseException):
@@ -129,13 +126,13 @@ class Parser(argparse.ArgumentParser):
             self.error(f"{error}{_perhaps(str(value), map(str, action.choices or ()))}")
 
     def _check_streams(self, action: argparse.Action, flags: argparse.Namespace) -> None:
-        """Refuse a path that names a standard stream, such as `-` or /dev/stdout, unless the
-        argument's help text mentions that stream."""
+        """Refuse the path `-` unless the argument's help text mentions the stream that it means,
+        and /dev/stdout in place of a folder."""
         value, help_text = getattr(flags, action.dest, None), action.help or ""
         if value in STDOUT_NAMES and "stdout" in help_text:
             setattr(flags, action.dest, "-")
             return
-        refused = ("-",) if action.dest in WRITTEN_IN_PLACE else STDOUT_NAMES
+        refused = ("-",) if action.metavar == "FILE" else STDOUT_NAMES
         for path in value if isinstance(value, list) else [value]:
             if path in refused and not (path == "-" and "stdin" in help_text):
                 name = next(iter(action.option_strings), action.metavar)

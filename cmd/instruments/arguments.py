@@ -5,7 +5,9 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
 from engine.errors import NotFoundError, UsageError
@@ -30,17 +32,11 @@ def require_program(command: list[str], verb: str) -> None:
             )
 
 
-def require_page_path(path: str, head: str, subject: str, advice: str) -> None:
-    """Raise UsageError unless an HTML report can be written to `path`. An existing file may be
-    replaced only if it begins with `head`, which marks it as an earlier report."""
-    from engine.web.job_report import is_replaceable
-
-    folder = os.path.dirname(os.path.abspath(path))
-    if not path or path.endswith("/") or os.path.isdir(path):
-        raise UsageError(f"--html {path}: give the name of a file, such as report.html.")
-    if not os.path.isdir(folder):
-        raise UsageError(f"--html {path}: there is no folder {folder}; make it first.")
-    if os.path.lexists(path) and not is_replaceable(path, head):
-        raise UsageError(f"{path} exists and is not the page of {subject}; {advice}.")
-    if not os.access(folder, os.W_OK | os.X_OK):
-        raise UsageError(f"The page {path} cannot be written in {folder}; {advice}.")
+def words_of(commands: Iterable[str]) -> Iterator[str]:
+    """Yield the words of shell commands, any of which may name a file that the commands read."""
+    for command in commands:
+        lexer = shlex.shlex(command, posix=True, punctuation_chars=True)
+        lexer.whitespace_split = True
+        with suppress(ValueError):  # the shell reports an unclosed quote
+            for word in lexer:
+                yield from (word, word.partition("=")[2])

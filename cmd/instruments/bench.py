@@ -13,7 +13,6 @@ from engine_cmd.flags import CommandGroup, Parser, print_json
 from engine_cmd.instruments.bench_report import (
     EXIT_CODES,
     THRESHOLD,
-    check_page_path,
     format_flags,
     print_markdown,
     print_warnings,
@@ -25,6 +24,7 @@ from engine_cmd.instruments.verdicts import run_check
 
 if TYPE_CHECKING:
     from engine.bench.results import Report
+    from engine.storage.result_file import ResultFile
 
 EXAMPLES = """\
 examples:
@@ -46,35 +46,38 @@ threshold, 70 the comparison itself failed."""
 
 def run(argv: list[str]) -> int:
     """measure any commands, and compare each with the first"""
-    from engine_cmd.instruments.bench_run import add_arguments, run
+    from engine_cmd.instruments.bench_run import add_arguments, check_page, run
 
-    return run_check(partial(_measure, "run", add_arguments, run), argv)
+    return run_check(partial(_measure, "run", add_arguments, check_page, run), argv)
 
 
 def count(argv: list[str]) -> int:
     """measure `engine count` with 1 to N workers, and find its bottleneck"""
     from engine_cmd.instruments.bench_count import add_arguments, run
+    from engine_cmd.instruments.bench_jobs import check_page
 
-    return _measure("count", add_arguments, run, argv)
+    return _measure("count", add_arguments, check_page, run, argv)
 
 
 def mr(argv: list[str]) -> int:
     """measure a job with 1 to N workers, and find its bottleneck"""
+    from engine_cmd.instruments.bench_jobs import check_page
     from engine_cmd.instruments.bench_mr import add_arguments, run
 
-    return _measure("mr", add_arguments, run, argv)
+    return _measure("mr", add_arguments, check_page, run, argv)
 
 
 def kv(argv: list[str]) -> int:
     """measure throughput, latency and failover of a store or of a Redis server"""
-    from engine_cmd.instruments.bench_kv import add_arguments, run
+    from engine_cmd.instruments.bench_kv import add_arguments, check_page, run
 
-    return _measure("kv", add_arguments, run, argv)
+    return _measure("kv", add_arguments, check_page, run, argv)
 
 
 def _measure(
     kind: str,
     add_arguments: Callable[[Parser], None],
+    check_page: Callable[[Namespace], ResultFile],
     run: Callable[[Namespace], int],
     argv: list[str],
 ) -> int:
@@ -84,7 +87,9 @@ def _measure(
     add_arguments(parser)
     report_flags(parser, kind)
     flags = parser.parse_args(argv)
-    check_page_path(flags)
+    flags.page_file = None if flags.no_html else check_page(flags)
+    if flags.page_file is not None:
+        flags.page_file.remove()
     with Termination(), Hangup():
         return run(flags)
 

@@ -38,7 +38,6 @@ def add_arguments(parser: Parser) -> None:
     bench_jobs.add_arguments(parser, "5")
     help_text = "also measure writing the table, to a temporary file in the format of this name"
     parser.option("--out", "FILE", help_text, default="")
-    parser.flag("--force", "has no effect, since each run has a new folder")
     count_arguments(bench_jobs.JobFlags(parser, LEFT_OUT))
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from argparse import SUPPRESS, ArgumentTypeError, Namespace
 from collections.abc import Callable, Collection
 from pathlib import Path
@@ -19,6 +18,7 @@ if TYPE_CHECKING:
     from engine.bench.growth import Parameter
     from engine.bench.job_runs import JobProgram
     from engine.bench.results import Report
+    from engine.storage.result_file import ResultFile
 
 WORKERS_MAX = 512
 
@@ -113,6 +113,31 @@ def _worker_counts(text: str) -> list[int]:
     return [*fewer, counts[0]]
 
 
+def check_page(flags: Namespace) -> ResultFile:
+    """Return the file for the page, which the measured jobs must not read. Raises EngineError."""
+    from engine.bench.page import PAGE
+    from engine.mapreduce.request import Request
+    from engine.mapreduce.result_paths import job_result_file
+
+    given: dict[str, list[str]] = {}
+    for flag in bench_rounds.filled(flags, flags.job_flags):
+        name, _, value = flag.removeprefix("--").partition("=")
+        if name == "set":
+            name, _, value = value.partition("=")
+        name = f"input-{name}" if name in ("include", "exclude") else name.replace("-", "_")
+        given.setdefault(name, []).append(value)
+    inputs = (*bench_rounds.filled(flags, flags.inputs), *given.pop("against", ()))
+    options = tuple((name, "\n".join(values)) for name, values in given.items())
+    apps = ("wordcount" if flags.app == "count" else flags.app, flags.against)
+    requests = [Request(app, inputs, "", options=options) for app in apps if app]
+    page = job_result_file(
+        "--html", flags.page, PAGE, requests, force=flags.force, makes_folder=False
+    )
+    if flags.books is not None:
+        page.check_inputs([f"{flags.books}/*.txt"])
+    return page
+
+
 def run(flags: Namespace, kind: str, versions: Callable[[Row], list[JobProgram]]) -> int:
     """Run the benchmark of a job, print its report, and return the exit code.
 
@@ -120,7 +145,7 @@ def run(flags: Namespace, kind: str, versions: Callable[[Row], list[JobProgram]]
     It returns the programs to measure with these settings.
     """
     from engine.bench.job_benchmark import JobBenchmark
-    from engine.bench.job_inputs import find_books, write_text
+    from engine.bench.job_inputs import check_repeatable, find_books, write_text
     from engine.runtime.system import usable_cores
 
     advice = "name the other version with --against"
@@ -129,7 +154,7 @@ def run(flags: Namespace, kind: str, versions: Callable[[Row], list[JobProgram]]
     sizes = [_text_size(flags, value, cores) for value in parameter.values]
     books = [] if flags.books is None else find_books(flags.books)
     inputs = [[parameter.fill(name, value) for name in flags.inputs] for value in parameter.values]
-    _check_inputs(flags, [name for names in inputs for name in names])
+    check_repeatable(name for names in inputs for name in names)
     counts = flags.workers or ([cores] if parameter.name else _worker_counts(str(cores)))
     with bench_rounds.work_folder(flags.scratch) as work:
         blank, sweeps = _blank_report(flags, kind, work), []
@@ -162,20 +187,6 @@ def _parameter(flags: Namespace) -> Parameter:
         return bench_rounds.parse_parameter(f"size={flags.size}")
     except ArgumentTypeError as error:
         raise UsageError(f"--size: {error}.") from None
-
-
-def _check_inputs(flags: Namespace, names: list[str]) -> None:
-    from engine.bench.job_inputs import check_repeatable
-
-    check_repeatable(names)
-    if flags.no_html:
-        return
-    for name in names:
-        if Path(flags.page).resolve().is_relative_to(os.path.realpath(name)):
-            raise UsageError(
-                f"The page {flags.page} would become a part of the input {name}: name a file "
-                "elsewhere with --html, or give --no-html."
-            )
 
 
 def _blank_report(flags: Namespace, kind: str, work: Path) -> Report:

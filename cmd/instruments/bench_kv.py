@@ -15,12 +15,14 @@ from engine.bench.store_workload import CONNECTIONS, DISTRIBUTIONS, MIXES, RATE_
 from engine.errors import RefusedError, UsageError
 from engine.terminal import print_notice
 from engine_cmd.flags import Parser, connection_flags, float_between, int_between
-from engine_cmd.instruments.bench_report import print_report, show_progress
+from engine_cmd.instruments.bench_report import page_file, print_report, show_progress
+from engine_cmd.kv.values import store_files
 
 if TYPE_CHECKING:
     from engine.bench.results import Report
     from engine.bench.store_benchmark import StoreCase, StoreRounds
     from engine.bench.store_target import Target
+    from engine.storage.result_file import ResultFile
     from engine.testing.kill_tests.temporary_store import TemporaryStore
 
 
@@ -150,6 +152,10 @@ def _check_failover(flags: Namespace) -> None:
         )
 
 
+def check_page(flags: Namespace) -> ResultFile:
+    return page_file(flags, store_files(flags.cluster, flags.token))
+
+
 def run(flags: Namespace) -> int:
     _complete(flags)
     from engine.bench.machine import busy_warnings
@@ -178,8 +184,7 @@ def run(flags: Namespace) -> int:
             with suppress(OSError):  # the signal may have ended the reader of the output too
                 print_report(flags, _report(blank, rounds, search, interrupted=True))
         raise
-    print_report(flags, _report(blank, rounds, search, interrupted=False))
-    return 0
+    return print_report(flags, _report(blank, rounds, search, interrupted=False))
 
 
 def _prepare_rounds(

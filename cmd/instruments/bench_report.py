@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from argparse import ArgumentTypeError, Namespace
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from engine.errors import OutcomeUnknown
+from engine.errors import EngineError, OutcomeUnknown
 from engine.terminal import print_data, print_lines, print_notice, terminal_width
 from engine_cmd import layout
-from engine_cmd.flags import Parser, print_json
+from engine_cmd.flags import Parser, fail_with_result, print_result
+from engine_cmd.instruments.verdicts import CheckFailed
 
 if TYPE_CHECKING:
     from engine.bench.results import Report, Table
+    from engine.storage.result_file import ResultFile
 
 EXIT_CODES = {"ok": 0, "worse": 1, "undecided": OutcomeUnknown.exit_code}
 """Exit codes by the verdict of a comparison."""
@@ -21,16 +23,14 @@ THRESHOLD = 5.0
 
 
 def report_flags(parser: Parser, kind: str) -> None:
-    """Add `--json`, `--markdown`, `--html` and `--no-html`."""
+    """Add `--json`, `--markdown`, `--html`, `--no-html` and `--force`."""
     format_flags(parser, "print one JSON object, which `engine bench compare` reads")
     page = f"bench-{kind}.html"
-    help_text = (
-        "HTML page with the plots; an existing file is replaced only if it is such a page "
-        f"(default: {page})"
-    )
+    help_text = f"write an HTML page with the plots (default: {page})"
     group = parser.add_mutually_exclusive_group()
     group.add_argument("--html", metavar="FILE", help=help_text, dest="page", default=page)
     group.add_argument("--no-html", action="store_true", help="write no HTML page")
+    parser.flag("--force", "replace a file at --html that is not such a page")
 
 
 def format_flags(parser: Parser, json_help: str) -> None:
@@ -51,15 +51,12 @@ def _percent(text: str) -> float:
     raise ArgumentTypeError(f"{text!r} is not a percentage from 0 to 1000")
 
 
-def check_page_path(flags: Namespace) -> None:
-    """Raise UsageError if an HTML report is wanted but cannot be written. Call this function before
-    measuring."""
-    from engine.bench.page import HEAD
-    from engine_cmd.instruments.arguments import require_page_path
+def page_file(flags: Namespace, inputs: Iterable[str]) -> ResultFile:
+    """Return the file for the page of a benchmark that reads `inputs`. Raises EngineError."""
+    from engine.bench.page import PAGE
+    from engine.storage.result_file import ResultFile
 
-    if not flags.no_html:
-        advice = "name another file with --html, or give --no-html"
-        require_page_path(flags.page, HEAD, "a benchmark", advice)
+    return ResultFile("--html", flags.page, PAGE, inputs=inputs, force=flags.force)
 
 
 def show_progress(text: str) -> None:
@@ -70,25 +67,45 @@ def show_progress(text: str) -> None:
     show_line(text)
 
 
-def print_report(flags: Namespace, report: Report) -> None:
-    """Print a benchmark's report as text, Markdown or JSON. Also write its HTML page, unless
-    `--no-html` was given."""
-    from engine.bench.machine import machine_line
-    from engine.bench.results import tables_of, to_json
+def print_report(flags: Namespace, report: Report) -> int:
+    """Print a benchmark's report as text, Markdown or JSON, and write its HTML page to
+    `flags.page_file`, if that is set. Return 0.
+
+    If the page cannot be written, the figures are printed all the same. The error is then raised,
+    or with `--json` printed with them and returned as an exit code.
+    """
+    from engine.bench.page import render_page
+    from engine.bench.results import to_json
 
     show_progress("")
-    page = None if flags.no_html else _write_page(flags.page, report)
+    page, failure = None, None
+    if flags.page_file is not None:
+        try:
+            flags.page_file.write(render_page(report))
+            page = flags.page_file.shown
+        except EngineError as error:
+            failure = CheckFailed(f"The page {error}")
     print_warnings(report.warnings)
-    if flags.json:
-        print_json({**to_json(report), "page": page, "error": None})
-        return
+    if not flags.json:
+        _print_text(report, page, as_markdown=flags.markdown)
+    result = {**to_json(report), "page": page}
+    if failure is not None:
+        return fail_with_result(flags, failure, result)
+    print_result(flags, result)
+    return 0
+
+
+def _print_text(report: Report, page: str | None, *, as_markdown: bool) -> None:
+    from engine.bench.machine import machine_line
+    from engine.bench.results import tables_of
+
     machine = report.machine
     if terminal_width(sys.stdout):  # without the time of day, it fits two lines
         machine = machine | {"when": machine["when"].partition("T")[0]}
     head, findings = [report.title, machine_line(machine)], list(report.findings)
     if not (report.details or {}).get("outputs_equal", True):
         head.insert(0, findings.pop(0))
-    if flags.markdown:
+    if as_markdown:
         print_markdown(head, tables_of(report), findings)
         return
     print_lines(*head)
@@ -105,20 +122,6 @@ def print_markdown(head: list[str], tables: list[Table], findings: list[str]) ->
 
     blocks = ["\n".join(markdown_table(table)) for table in tables]
     print_data("\n\n".join([*map(escape_markdown, head), *blocks, *map(escape_markdown, findings)]))
-
-
-def _write_page(path: str, report: Report) -> str | None:
-    """Write the HTML report and return its path. If that fails, print a warning and return None, so
-    that the figures are still printed."""
-    from engine.bench.page import render_page
-    from engine.storage.files import write_atomically
-
-    try:
-        write_atomically(path, render_page(report), sync=False)
-    except OSError as error:
-        print_warnings([f"The page {path} cannot be written: {error.strerror}."])
-        return None
-    return os.path.abspath(path)
 
 
 def print_warnings(warnings: list[str]) -> None:

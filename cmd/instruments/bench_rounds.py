@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from argparse import ArgumentTypeError, Namespace
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
@@ -89,6 +89,13 @@ def parameter_of(flags: Namespace, texts: list[str]) -> Parameter:
     return parameter
 
 
+def filled(flags: Namespace, texts: Iterable[str]) -> list[str]:
+    """Return the texts with each value of `--parameter` in place of its `{NAME}`."""
+    for parameter in flags.parameter:
+        texts = [parameter.fill(text, value) for text in texts for value in parameter.values]
+    return list(dict.fromkeys(texts))
+
+
 @contextmanager
 def work_folder(scratch: str | None) -> Iterator[Path]:
     """Create the folder of a benchmark, and remove it afterwards. OSError becomes UsageError."""
@@ -121,7 +128,8 @@ def finish(flags: Namespace, report: Report, interruption: KeyboardInterrupt | N
         with suppress(OSError):  # the signal may have ended the reader of the output too
             print_report(flags, report)
         raise interruption
-    print_report(flags, report)
+    if code := print_report(flags, report):
+        return code
     details = report.details or {}
     verdict = details["comparison"]["verdict"] if "comparison" in details else "ok"
     are_equal = details.get("outputs_equal", True)

@@ -9,10 +9,12 @@ from typing import TYPE_CHECKING
 from engine.errors import UsageError
 from engine_cmd.flags import Parser, int_between
 from engine_cmd.instruments import bench_rounds
-from engine_cmd.instruments.bench_report import show_progress
+from engine_cmd.instruments.arguments import words_of
+from engine_cmd.instruments.bench_report import page_file, show_progress
 
 if TYPE_CHECKING:
     from engine.bench.command_runs import Command
+    from engine.storage.result_file import ResultFile
 
 DESCRIPTION = """\
 Measure shell commands, including their child processes, in rounds after a warm-up, and compare each
@@ -54,6 +56,11 @@ def add_arguments(parser: Parser) -> None:
     parser.option(
         "--scratch", "DIR", "folder for the runs' temporary folders and outputs (default: $TMPDIR)"
     )
+
+
+def check_page(flags: Namespace) -> ResultFile:
+    commands = bench_rounds.filled(flags, [*flags.commands, *flags.prepare])
+    return page_file(flags, [*bench_rounds.filled(flags, flags.input), *words_of(commands)])
 
 
 def run(flags: Namespace) -> int:

@@ -7,6 +7,7 @@ import os
 from argparse import Namespace
 
 from engine.errors import UsageError
+from engine.storage.result_file import ResultFile
 from engine.terminal import can_redraw, command_line, quote, redraw_line
 from engine.testing.crash.settings import (
     FAILURE_KINDS,
@@ -18,7 +19,7 @@ from engine.testing.crash.settings import (
 )
 from engine.testing.fault_report import EvidenceFolder
 from engine_cmd.flags import Parser, int_between, non_negative_int, seconds
-from engine_cmd.instruments.arguments import require_page_path, require_program
+from engine_cmd.instruments.arguments import require_program, words_of
 from engine_cmd.instruments.reporting import evidence_flag, print_report, repeat_command
 from engine_cmd.instruments.verdicts import StoppedBySignal, run_check, stop_on_signals
 
@@ -105,6 +106,7 @@ def _parser() -> Parser:
         "write an HTML page with the timeline of operations and crashes",
         dest="page",
     )
+    parser.flag("--force", "replace a file at --html that is not such a page")
     parser.flag("--json", "print one JSON object, also for errors")
     return parser
 
@@ -119,6 +121,7 @@ def _crash(argv: list[str]) -> int:
                 f"put -- in front of the command: engine crash --dir DIR -- {quote(unknown[0])} …"
             )
     flags = parser.parse_args(argv[:end])
+    page = None if flags.page is None else _page_file(flags, command)
     settings = _settings(flags, command)
     from engine.testing.crash.runner import run_crash_test
 
@@ -135,12 +138,21 @@ def _crash(argv: list[str]) -> int:
         report.evidence = ""
     result = report.fault_report(repeat_command(parser, argv), command=command)
     code = print_report(result, as_json=flags.json)
-    if flags.page:
-        from engine.storage.files import write_atomically
+    if page is not None:
         from engine.testing.crash.page import render_page
 
-        write_atomically(flags.page, render_page(report, command_line(command)), sync=False)
+        page.write(render_page(report, command_line(command)))
     return code
+
+
+def _page_file(flags: Namespace, command: list[str]) -> ResultFile:
+    """Check `--html`, and remove the page of an earlier test."""
+    from engine.testing.crash.page import PAGE
+
+    inputs = (*flags.dir, *command, *words_of([*command, flags.check or ""]))
+    page = ResultFile("--html", flags.page, PAGE, inputs=inputs, force=flags.force)
+    page.remove()
+    return page
 
 
 def _evidence(flags: Namespace, folder: str) -> EvidenceFolder:
@@ -168,10 +180,6 @@ def _settings(flags: Namespace, command: list[str]) -> CrashSettings:
         raise UsageError("--check is empty: give a shell command, or leave the option out.")
     if flags.max_runs and flags.failures is None:
         raise UsageError("--max-runs limits the runs of --failures: add that, or leave it out.")
-    if flags.page is not None:
-        from engine.testing.crash.page import HEAD
-
-        require_page_path(flags.page, HEAD, "a crash test", "name another file with --html")
     return CrashSettings(
         folder,
         command,

@@ -6,18 +6,20 @@ With `--trace`: check event traces of a Raft group against the safety rules.
 from __future__ import annotations
 
 import gc
+import re
 from argparse import Namespace
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
 
-from engine.errors import NotFoundError, OutcomeUnknown, RefusedError, UsageError
+from engine.errors import NotFoundError, OutcomeUnknown, UsageError
 from engine.terminal import print_lines
 from engine_cmd.flags import Parser, print_json, seconds, standard_input
 from engine_cmd.instruments.verdicts import run_check
 
 if TYPE_CHECKING:
+    from engine.storage.result_file import ResultFile
     from engine.verify.history import Operation
     from engine.verify.linearizable import KeyResult, Model
 
@@ -84,7 +86,8 @@ def _verify(argv: list[str]) -> int:
         "instead of a history, check the event traces of all members of a Raft group",
         nargs="+",
     )
-    parser.option("--html", "OUT", "write an HTML page that shows a violation")
+    parser.option("--html", "FILE", "write an HTML page that shows a violation")
+    parser.flag("--force", "replace a file at --html that is not such a page")
     parser.option(
         "--timeout",
         "S",
@@ -113,14 +116,33 @@ def _check_history(flags: Namespace) -> int:
     from engine.runtime.process_memory import within_available_memory
     from engine.verify.linearizable import NOT_LINEARIZABLE, Limits, check, overall_verdict
 
+    page = _page_file(flags) if flags.html else None
     model, read = _load_model(flags.model)
     limits = Limits(None, CONFIGURATIONS_MAX, flags.timeout)
     with within_available_memory():
         operations = _read_operations(flags.history, read)
         results = check(operations, model, limits, explain=True)
-    if flags.html and overall_verdict(results) == NOT_LINEARIZABLE:
-        _draw(flags.html, flags.history, results, model)
+    if page and overall_verdict(results) == NOT_LINEARIZABLE:
+        from engine.verify.visualization import render_page
+
+        html = render_page(results, model, "stdin" if flags.history == "-" else flags.history)
+        page.write(html.encode(errors="backslashreplace"))
     return _print_result(flags, len(operations), results, _missing_evidence(operations, model))
+
+
+def _page_file(flags: Namespace) -> ResultFile:
+    """Check `--html`, and remove the page of an earlier check."""
+    from engine.storage.result_file import FileKind, ResultFile, module_files
+
+    head = re.compile(rb"<!DOCTYPE html>\n.{,400}\n<title>Not linearizable: ", re.DOTALL)
+    kind = FileKind("the page of a violation", head.match, is_private=True)
+    inputs = flags.history, flags.model.rpartition(":")[0]
+    page = ResultFile("--html", flags.html, kind, inputs=inputs, force=flags.force)
+    if page.is_foreign:
+        _load_model(flags.model)
+        page.check_inputs(module_files())
+    page.remove()
+    return page
 
 
 def _missing_evidence(operations: Sequence[Operation], model: Model) -> str | None:
@@ -255,15 +277,3 @@ def _limit_reached(result: KeyResult, timeout: float | None) -> str:
         return f"out of memory. {out_of_memory()}"
     limit = f"--timeout {timeout:g}" if result.bound == "seconds" else f"{CONFIGURATIONS_MAX:,}"
     return f"out of {result.bound} after {result.tries:,} tries; the limit is {limit}"
-
-
-def _draw(path: str, name: str, results: Sequence[KeyResult], model: Model) -> None:
-    from engine.verify.visualization import render_page
-
-    page = render_page(results, model, "stdin" if name == "-" else name)
-    try:
-        with open(path, "w", encoding="utf-8", errors="backslashreplace") as file:
-            file.write(page)
-    except OSError as error:
-        reason = f"{path} cannot be written: {error.strerror}; give --html a path."
-        raise RefusedError(reason) from None

@@ -3,28 +3,41 @@
 from __future__ import annotations
 
 import os
+from argparse import Namespace
 
+from engine.storage.result_file import ResultFile
 from engine.terminal import command_line, next_command, quote_path
-from engine_cmd.flags import kv_parser, non_negative_int, print_result
+from engine_cmd.flags import Parser, kv_parser, non_negative_int, print_result
 from engine_cmd.kv.admin_flags import parse_flags, resolve_endpoints
 from engine_cmd.kv.hosts import hosts_flag, print_new_cluster
+from engine_cmd.kv.values import store_files
 
 
 def backup(argv: list[str]) -> int:
     """write a backup of a running cluster to a file"""
     description = "Write a backup to FILE. It contains all writes acknowledged before this command."
     parser = kv_parser("backup", description)
-    parser.add_argument("file", metavar="FILE")
-    parser.flag("--force", "replace FILE if it exists, once the new backup is complete")
+    backup_arguments(parser)
     flags = parse_flags(parser, argv)
     from engine.kv.admin.backup import save
 
-    snapshot = save(
-        resolve_endpoints(flags), flags.file, timeout=flags.timeout, replace=flags.force
-    )
+    file = backup_file(flags, flags.cluster)
+    snapshot = save(resolve_endpoints(flags), file, timeout=flags.timeout)
     result = {"file": flags.file, "revision": snapshot.revision, "bytes": snapshot.size}
-    print_result(flags, result, f"revision {snapshot.revision}, {snapshot.size} bytes")
+    if file.descriptor != 1:
+        print_result(flags, result, f"revision {snapshot.revision}, {snapshot.size} bytes")
     return 0
+
+
+def backup_arguments(parser: Parser) -> None:
+    parser.add_argument("file", metavar="FILE", help="the backup file to write")
+    parser.flag("--force", "replace FILE if it exists, once the new backup is complete")
+
+
+def backup_file(flags: Namespace, cluster: str | None) -> ResultFile:
+    """Return the file for a backup of `cluster`. Raises EngineError if it may not be written."""
+    inputs = store_files(cluster, flags.token)
+    return ResultFile("FILE", flags.file, inputs=inputs, force=flags.force)
 
 
 def restore(argv: list[str]) -> int:

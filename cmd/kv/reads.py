@@ -14,7 +14,7 @@ from engine.kv.client.json_bytes import bytes_to_json
 from engine.terminal import data_writer, print_data, printable_json
 from engine_cmd.flags import Parser, kv_parser, non_negative_int, print_json, print_result
 from engine_cmd.kv.client_flags import connect, key_value_json, local_flag, parse_flags, value_text
-from engine_cmd.kv.values import text_bytes, write_value
+from engine_cmd.kv.values import store_files, text_bytes
 
 if TYPE_CHECKING:
     from engine.kv.client.operations import KeyValue, Page
@@ -42,6 +42,7 @@ def get(argv: list[str]) -> int:
     parser.flag("--raw", "print the value without a newline")
     help_text = "write the value to a file, which is replaced atomically; - is stdout, like --raw"
     parser.option("--output", "FILE", help_text)
+    parser.flag("--force", "replace the file of --output if it exists")
     flags = _parse_read_flags(parser, argv)
     if flags.output == "-":
         if flags.json:
@@ -53,6 +54,12 @@ def get(argv: list[str]) -> int:
         return _get_rows(flags)
     from engine.kv.client.kinds import WrongKind
 
+    file = None
+    if flags.output is not None:
+        from engine.storage.result_file import ResultFile
+
+        inputs = store_files(flags.cluster, flags.token)
+        file = ResultFile("--output", flags.output, inputs=inputs, force=flags.force)
     with connect(flags) as store:
         key = text_bytes(flags.key[0])
         try:
@@ -68,8 +75,8 @@ def get(argv: list[str]) -> int:
     if key_value is None:
         raise _not_found(flags.key, flags.revision)
     row = key_value_json(key_value)
-    if flags.output is not None:
-        write_value(flags.output, key_value.value)
+    if file is not None:
+        file.write(key_value.value, mode=0o600)
         del row["value"]
         row |= {"file": flags.output, "bytes": len(key_value.value)}
     if flags.json:

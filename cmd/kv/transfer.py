@@ -10,10 +10,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from engine.errors import EngineError, RefusedError, UsageError
+from engine.storage.result_file import FileKind, ResultFile
 from engine.terminal import data_writer, print_notice, print_progress, quote
 from engine_cmd.flags import fail_with_result, kv_parser, print_result
 from engine_cmd.kv.client_flags import connect, count_keys, parse_flags
-from engine_cmd.kv.values import text_bytes, write_chunks
+from engine_cmd.kv.values import store_files, text_bytes
 
 EXPORT_HELP = """\
 Write keys and values with their expiry, as JSON lines or as commands for Redis 7:
@@ -79,6 +80,7 @@ def export(argv: list[str]) -> int:
     parser.option("--prefix", "P", "only the keys with this prefix", default="")
     help_text = "json, or redis for `redis-cli --pipe` (default: json)"
     parser.option("--format", "FORMAT", help_text, choices=("json", "redis"), default="json")
+    parser.flag("--force", "replace FILE even if it is not an export")
     flags = parse_flags(parser, argv)
     if _is_url(flags.file):
         raise UsageError("An export is a file: pipe that of --format redis to `redis-cli --pipe`.")
@@ -86,6 +88,11 @@ def export(argv: list[str]) -> int:
         raise UsageError(
             f"{flags.file} is not a file name; --prefix {quote(flags.file)} selects keys."
         )
+    file = None
+    if flags.file != "-":
+        kind = FileKind("an export", _is_export, is_private=True)
+        inputs = store_files(flags.cluster, flags.token)
+        file = ResultFile("FILE", flags.file, kind, inputs=inputs, force=flags.force)
     from engine.kv.client.key_export import KeyExport
     from engine.kv.locks.signals import SignalQueue
 
@@ -98,10 +105,10 @@ def export(argv: list[str]) -> int:
             chunks = keys.chunks(CommandFormatter())
         else:
             chunks = keys.chunks()
-        if flags.file == "-":
+        if file is None:
             _print_chunks(chunks)
         else:
-            write_chunks(flags.file, _gzip(chunks) if flags.file.endswith(".gz") else chunks)
+            file.write(_gzip(chunks) if flags.file.endswith(".gz") else chunks)
     if not keys.is_consistent:
         print_progress(NOT_CONSISTENT)
     if keys.changed_containers:
@@ -109,13 +116,29 @@ def export(argv: list[str]) -> int:
     is_consistent = keys.is_consistent and not keys.changed_containers
     line = f"exported {count_keys(keys.count)} of revision {keys.revision}"
     line += "" if is_consistent else " or later"
-    if flags.file == "-":
+    if file is None or file.descriptor == 1:
         print_notice(line)
     else:
         # As text, because many readers of JSON round large numbers.
         result = {"file": flags.file, "keys": keys.count, "after": str(keys.revision)}
         print_result(flags, {**result, "consistent": is_consistent}, line)
     return 0
+
+
+def _is_export(head: bytes) -> bool:
+    """Return whether a file begins as an export does, in either format, compressed or not."""
+    import zlib
+
+    if head.startswith(b"\x1f\x8b"):
+        reader = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)
+        try:
+            head = reader.decompress(head, 1 << 16)
+        except zlib.error:
+            return False
+        if not head:
+            return reader.eof and not reader.unused_data
+    key = rb'("([^"\\]|\\.)*+"|\{"base64": "[^"]*+"\})'
+    return bool(re.match(rb'\{"key": %b, "(value|kind)": |\*2\r\n\$6\r\nSELECT\r\n' % key, head))
 
 
 def _print_chunks(chunks: Iterator[bytes]) -> None:

@@ -1,9 +1,9 @@
-"""Values that are given as arguments, files or stdin, and that are written to files."""
+"""Values that are given as arguments, files or stdin, and the files that the store's commands
+read."""
 
 from __future__ import annotations
 
 import os
-import stat
 from argparse import Namespace
 from collections.abc import Iterator
 
@@ -56,29 +56,18 @@ def read_bytes(
         raise UsageError(f"{name} cannot be read: {error.strerror}.") from None
 
 
-def write_value(path: str, value: bytes) -> None:
-    """Write a value to a file, byte for byte. An existing file keeps its permissions."""
-    write_chunks(path, iter([value]), keeps_mode=True)
+def store_files(cluster: str | None, token: str | None) -> Iterator[str]:
+    """Yield the files and folders of the store that `--cluster` names, and of its credentials."""
+    from glob import escape, glob
 
-
-def write_chunks(path: str, chunks: Iterator[bytes], *, keeps_mode: bool = False) -> None:
-    """Write `chunks` to a file, and replace an existing file atomically. Only this user can read
-    the result, unless `keeps_mode` keeps the permissions of an existing file.
-
-    A symbolic link is kept and its target is replaced. Devices and pipes are written to directly.
-    """
-    from engine.storage.files import write_atomically
-
-    try:
-        if os.path.exists(path) and not os.path.isfile(path):
-            with open(path, "wb") as file:
-                file.writelines(chunks)
-            return
-        target = os.path.realpath(path)
-        keeps_mode = keeps_mode and os.path.exists(target)
-        mode = stat.S_IMODE(os.stat(target).st_mode) if keeps_mode else 0o600
-        write_atomically(target, chunks, mode=mode)
-    except BrokenPipeError:
-        raise
-    except OSError as error:
-        raise UsageError(f"{path} cannot be written: {error.strerror}.") from None
+    if token:
+        yield from (token, f"{token}.secret")
+    if not cluster or not os.path.exists(cluster):
+        return
+    folder = cluster if os.path.isdir(cluster) else os.path.dirname(os.path.abspath(cluster))
+    if folder != cluster:
+        yield cluster
+    for name in ("cluster.json", "cluster.toml", "sharded", "keys", "shards"):
+        yield os.path.join(folder, name)
+    for pattern in ("*/member", "data/*/member"):
+        yield from map(os.path.dirname, glob(os.path.join(escape(folder), pattern)))

@@ -217,13 +217,17 @@ def _run_to_output(flags: Namespace, *, keeps_output: bool) -> int:
     from engine_cmd.mr.results import StdoutToStderr, print_summary
 
     request = make_request(flags)
-    port = 0 if flags.status and flags.status_port is None else flags.status_port
-    with StdoutToStderr(flags.json):
-        if port is None and flags.report is None:
-            summary = client.run(request)
-        else:
-            from engine_cmd.mr.watch import run_watched
+    if request.force and (request.options or {"-", "/dev/stdin"} & {*request.inputs}):
+        from engine.mapreduce.result_paths import check_old_outputs
 
-            summary = run_watched(request, port, flags.report)
+        check_old_outputs(request)
+    port = 0 if flags.status and flags.status_port is None else flags.status_port
+    if port is None and flags.report is None:
+        with StdoutToStderr(flags.json):
+            summary = client.run(request)
+    else:
+        from engine_cmd.mr.watch import run_watched
+
+        summary = run_watched(request, port, flags.report, flags.json)
     print_summary(request, summary, flags.top, flags.json, keeps_output)
     return 0

@@ -161,7 +161,10 @@ def _output_arguments(parser: Declarations) -> None:
     parser.option("--top", "K", "print the K keys with the largest values", type=positive_int)
     parser.option("--scratch", "DIR", "folder for intermediate files (default: OUT/.job)")
     parser.exclusive_flags(
-        {"--resume": "resume a killed job", "--force": "replace an earlier job's output"}
+        {
+            "--resume": "resume a killed job",
+            "--force": "replace an earlier job's output, and a file at --report that is no report",
+        }
     )
 
 

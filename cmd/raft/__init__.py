@@ -3,6 +3,7 @@ Python class are in the module `replicated`."""
 
 from __future__ import annotations
 
+import re
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
@@ -19,7 +20,7 @@ from engine_cmd.flags import (
     print_result,
 )
 from engine_cmd.kv.reports import print_warnings, warnings_json
-from engine_cmd.kv.values import read_bytes
+from engine_cmd.kv.values import read_bytes, store_files
 from engine_cmd.raft.flags import ADMIN_ENDPOINTS, CLIENT_ENDPOINTS, endpoints, fetch_statuses
 from engine_cmd.raft.members import member
 from engine_cmd.raft.replicated import call, down, up
@@ -71,7 +72,9 @@ def serve(argv: list[str]) -> int:
     add_replica_flags(parser)
     help_text = "log entries between snapshots (default: 100000); 0 for no snapshots"
     parser.option("--snapshot-every", "N", help_text, type=non_negative_int, default=100_000)
-    parser.option("--trace", "FILE", "write an event trace for `engine verify`", default="")
+    help_text = "write an event trace for `engine verify`, or continue an earlier one"
+    parser.option("--trace", "FILE", help_text, default="")
+    parser.flag("--force", "replace a file at --trace that is not a trace")
     parser.flag("--json", "print one JSON object when the member is ready")
     connection_flags(parser, "; created if missing")
     flags = parser.parse_args(argv)
@@ -79,12 +82,25 @@ def serve(argv: list[str]) -> int:
     from engine.replica.process import serve as serve_member
 
     config = replica_config(flags, ServerLimits(flags.snapshot_every), trace=flags.trace)
+    if flags.trace:
+        _check_trace(flags)
     if flags.force_new_cluster:
         from engine.replica.force_new_cluster import force_new_cluster
 
         force_new_cluster(config)
     serve_member(config)
     return 0
+
+
+def _check_trace(flags: Namespace) -> None:
+    """Check `--trace`, and empty a file of another kind that `--force` replaces."""
+    from engine.storage.result_file import FileKind, ResultFile
+
+    kind = FileKind("a trace", re.compile(rb'\{"at":\d+,"event":"').match, is_private=True)
+    inputs = (flags.dir, *store_files(None, flags.token))
+    file = ResultFile("--trace", flags.trace, kind, inputs=inputs, force=flags.force)
+    if file.is_foreign:
+        file.write(b"")
 
 
 def submit(argv: list[str]) -> int:

@@ -16,6 +16,7 @@ from engine_cmd.flags import (
     print_result,
     seconds,
 )
+from engine_cmd.kv.backup import backup_arguments, backup_file
 from engine_cmd.kv.hosts import print_new_cluster, print_steps
 from engine_cmd.shards.flags import folder_parser, open_store, store_parser
 from engine_cmd.shards.hosts import GROUPS_MAX, hosts_flag
@@ -35,17 +36,18 @@ def backup(argv: list[str]) -> int:
         "Write a backup of all groups to a new file, while they keep serving. It contains every "
         "write that was acknowledged before the backup began. The shard controller need not run.",
     )
-    parser.add_argument("file", metavar="FILE", help="the backup file to write")
+    backup_arguments(parser)
     help_text = f"timeout for the snapshot of a group in seconds, or never (default: {TIMEOUT:g})"
     parser.option("--timeout", "S", help_text, type=seconds, default=TIMEOUT)
-    parser.flag("--force", "replace FILE if it exists, once the new backup is complete")
     flags = parser.parse_args(argv)
     from engine.shards.admin.backup import open_for_backup, save
 
+    file = backup_file(flags, flags.dir)
     store = open_for_backup(flags.dir, flags.token, dict(flags.via))
-    saved = save(store, flags.file, timeout=flags.timeout, replace=flags.force)
+    saved = save(store, file, timeout=flags.timeout)
     result = {"file": flags.file, "shards": saved.shards, "bytes": saved.size}
-    print_result(flags, result, f"{saved.shards} shards, {saved.size} bytes")
+    if file.descriptor != 1:
+        print_result(flags, result, f"{saved.shards} shards, {saved.size} bytes")
     return 0
 
 

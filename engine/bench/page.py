@@ -7,12 +7,13 @@ import re
 from engine.bench.machine import machine_line
 from engine.bench.results import Report, Table, numeric_columns, tables_of
 from engine.static_files import read_static
+from engine.storage.result_file import kind_with_heads
 from engine.web.job_page import STYLE as JOB_STYLE
 from engine.web.job_page import escape_text, page_head
 from engine.web.plots import plot_html
 
 HEAD = '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta name="generator" content="engine bench">\n'
-"""The first lines of every report page. They identify an existing file as an earlier report."""
+PAGE = kind_with_heads("the page of a benchmark", HEAD)
 STYLE = JOB_STYLE + read_static("web", "plots.css") + read_static("bench", "report.css")
 PLOTS_ABOVE = 2
 """Number of plots above the tables. The others follow, so that the tables stay near the top."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from engine.bounded_input import parse_json, read_limited
@@ -64,6 +64,18 @@ def unknown_files(folder: str, known: set[str]) -> list[str]:
     except FileNotFoundError:
         return []
     return sorted(name for name in {*present} - known - {MANIFEST, COUNTS} if name[0] != ".")
+
+
+def check_names(folder: str, names: Iterable[str], force: bool, inputs: Iterable[str] = ()) -> None:
+    """Apply the rule of `ResultFile` to the files of these names in `folder`, except those that its
+    manifest lists as written by engine."""
+    from engine.storage.result_file import ResultFile
+
+    manifest = read_manifest(folder)
+    own = set() if manifest is None else manifest_files(manifest) | {COUNTS}
+    for name in names:
+        if name not in own and os.path.isfile(path := os.path.join(folder, name)):
+            ResultFile("--out", path, inputs=inputs, force=force)
 
 
 @contextlib.contextmanager
@@ -118,7 +130,8 @@ def _rename_whole(staging: str, folder: str) -> bool:
 
 def _rename_each(staging: str, folder: str) -> None:
     new = set(os.listdir(staging))
-    for name in (manifest_files(read_manifest(folder)) | {COUNTS}) - new:
+    old = read_manifest(folder)
+    for name in () if old is None else (manifest_files(old) | {COUNTS}) - new:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(os.path.join(folder, name))
     for name in sorted(new - {MANIFEST}):

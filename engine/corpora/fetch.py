@@ -69,6 +69,7 @@ def fetch(
     source: str | None = None,
     *,
     any_edition: bool = False,
+    force: bool = False,
     progress: Progress | None = None,
     catalogue: Catalogue | None = None,
     pause: float = PAUSE_SECONDS,
@@ -77,8 +78,9 @@ def fetch(
     `AUTOMATIC` that works.
 
     `source` is one of `SOURCES`, to try only that one. `any_edition` accepts a mirror whose texts
-    do not match the catalogue's digests. Raises UsageError, NotFoundError, ConnectionFailed,
-    RefusedError and EngineError; after an error the folder is unchanged.
+    do not match the catalogue's digests. Only `force` replaces a file that engine has not written.
+    Raises UsageError, NotFoundError, ConnectionFailed, RefusedError and EngineError; after an error
+    the folder is unchanged.
     """
     if mirror is not None and source is not None:
         raise UsageError("--mirror and --source exclude each other: a mirror is the source.")
@@ -91,8 +93,10 @@ def fetch(
         return existing
     if mirror is not None:
         text_set = providers.from_mirror(mirror, known_texts, any_edition, pause)
+        _check_names(to, text_set, force, [mirror])
         return _install(to, text_set, [], known_texts)
-    return _try_sources(to, (source,) if source else AUTOMATIC, known_texts, report_progress, pause)
+    sources = (source,) if source else AUTOMATIC
+    return _try_sources(to, sources, known_texts, report_progress, pause, force)
 
 
 def _existing_report(
@@ -134,13 +138,18 @@ def _find_known_edition(to: str, catalogue: Catalogue) -> Report | None:
 
 
 def _try_sources(
-    to: str, sources: tuple[str, ...], catalogue: Catalogue, report_progress: Progress, pause: float
+    to: str,
+    sources: tuple[str, ...],
+    catalogue: Catalogue,
+    report_progress: Progress,
+    pause: float,
+    force: bool,
 ) -> Report:
     skipped: list[tuple[str, str]] = []
     for name in sources:
         try:
             if name == "generate":
-                return _generate(to, skipped, report_progress)
+                return _generate(to, skipped, report_progress, force)
             if name == "gutenberg":
                 report_progress(
                     f"gutenberg: one request every {pause:g} seconds, as the website is for human "
@@ -157,20 +166,32 @@ def _try_sources(
             report_progress(f"{name}: skipped: {error}")
             skipped.append((name, str(error)))
             continue
+        _check_names(to, text_set, force, [])
         return _install(to, text_set, skipped, catalogue)
     reasons = "; ".join(reason for _, reason in skipped)
     advice = "Try another --source, or --mirror."
     raise ConnectionFailed(f"No source has delivered texts: {reasons}. {advice}")
 
 
-def _generate(to: str, skipped: list[tuple[str, str]], report_progress: Progress) -> Report:
+def _generate(
+    to: str, skipped: list[tuple[str, str]], report_progress: Progress, force: bool
+) -> Report:
     from engine.corpora.generate import generate
 
     report_progress("generate: generating prose instead of downloading books")
-    generated = generate(to, GENERATED_BYTES, seed=1, files=GENERATED_FILES)
+    generated = generate(to, GENERATED_BYTES, seed=1, files=GENERATED_FILES, force=force)
     unknown = dataset_dir.unknown_files(to, {entry["name"] for entry in generated.files})
     files, already = generated.files, generated.already
     return Report(to, "generator", "", "invented", files, skipped, already, unknown)
+
+
+def _check_names(to: str, text_set: providers.TextSet, force: bool, inputs: list[str]) -> None:
+    """Raise EngineError if installing the texts would destroy a file. One with the same bytes is
+    not lost."""
+    entries = [
+        {"name": one.name, "bytes": len(one.data), "sha256": one.sha256} for one in text_set.files
+    ]
+    dataset_dir.check_names(to, dataset_dir.invalid_files(to, {"files": entries}), force, inputs)
 
 
 def _install(

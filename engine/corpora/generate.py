@@ -83,17 +83,20 @@ def generate(
     shift: str | None = None,
     beta: str | None = None,
     progress: Progress | None = None,
+    force: bool = False,
 ) -> Generated:
     """Write `size` bytes of text into the folder `to`, with its manifest and `_counts.tsv`.
 
     `distinct` is the number of different words, ignoring case; `exponent` and `shift` are the
     parameters of Zipf–Mandelbrot, `beta` that of Heaps, as decimal numbers. Defaults come from the
-    preset. A folder that already holds exactly this text is left unchanged. Raises UsageError and
-    EngineError.
+    preset. A folder that already holds exactly this text is left unchanged. Only `force` replaces
+    files that engine has not written. Raises UsageError and EngineError.
     """
     arguments = text_arguments(size, seed, preset, script, distinct, files, exponent, shift, beta)
-    existing = _existing_result(to, arguments)
-    return existing or _write(to, arguments, progress or (lambda _: None))
+    if existing := _existing_result(to, arguments):
+        return existing
+    dataset_dir.check_names(to, [*_file_names(arguments), dataset_dir.COUNTS], force)
+    return _write(to, arguments, progress or (lambda _: None))
 
 
 def text_arguments(
@@ -247,6 +250,12 @@ def make_generator(arguments: dict[str, Any]) -> Any:
         raise EngineError(f"{words:,} different words do not fit in memory.") from error
 
 
+def _file_names(arguments: dict[str, Any]) -> list[str]:
+    count = arguments["files"]
+    digits = len(str(count))
+    return [f"{arguments['preset']}-{number:0{digits}}.txt" for number in range(1, count + 1)]
+
+
 def _write_files(
     staging: str, arguments: dict[str, Any], generator: Any, progress: Progress
 ) -> list[dict[str, Any]]:
@@ -256,12 +265,10 @@ def _write_files(
 
     size, count = arguments["size"], arguments["files"]
     buffers = (bytearray(BUFFER), bytearray(BUFFER))
-    digits = len(str(count))
     files = []
     with ThreadPoolExecutor(max_workers=1) as writer:
-        for number in range(count):
+        for number, name in enumerate(_file_names(arguments)):
             length = size * (number + 1) // count - size * number // count
-            name = f"{arguments['preset']}-{number + 1:0{digits}}.txt"
             generator.begin_file(length)
             crc = _write_file(os.path.join(staging, name), generator, buffers, writer)
             files.append({"name": name, "bytes": length, "crc32c": f"{crc:08x}"})

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from engine.errors import RefusedError
 from engine.mapreduce.after_refusal import has_same_effect
 from engine.mapreduce.inputs.listing import find_inputs, selection_for
 from engine.mapreduce.inputs.remote.url_names import is_http
@@ -14,6 +13,7 @@ from engine.mapreduce.outputs.output_formats import format_of_manifest
 from engine.mapreduce.planner import output_format_of
 from engine.mapreduce.request import Request, Summary
 from engine.static_typing import Any
+from engine.storage.result_file import ResultExists
 
 
 def last_step(request: Request) -> type[Job]:
@@ -46,7 +46,7 @@ def check_same_job(request: Request, out: str, manifest: dict[str, Any]) -> None
     }
     for name, differs in differences.items():
         if differs:
-            raise RefusedError(
+            raise ResultExists(
                 f"{out} holds the finished output of a job with other {name}; "
                 "name another --out, or replace it with --force."
             )

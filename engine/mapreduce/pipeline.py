@@ -19,7 +19,7 @@ from engine.errors import ConnectionFailed, EngineError, JobFailed, RefusedError
 from engine.mapreduce.earlier_steps import EarlierSteps, StepRun, earlier_text
 from engine.mapreduce.finished_output import finished_summary
 from engine.mapreduce.inputs.input_list import InputList
-from engine.mapreduce.inputs.listing import find_inputs, selection_for
+from engine.mapreduce.inputs.listing import check_outside_output, find_inputs, selection_for
 from engine.mapreduce.job import Job, Loop, Pipeline
 from engine.mapreduce.loading.job_errors import JOB_EXCEPTIONS, explain_error, user_traceback
 from engine.mapreduce.loading.job_loader import absolute_job_name, create_job
@@ -57,6 +57,7 @@ def run_pipeline(
     try:
         request = request._replace(selection=selection_for(request))  # steps have other INPUTs
         inputs = find_inputs(request.inputs, request.selection)
+        check_outside_output(inputs, request.out, request.out)
         records = StepRecords(folder, request, pipeline, steps, inputs)
         summary = None
         while summary is None:

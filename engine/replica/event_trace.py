@@ -111,12 +111,12 @@ class Trace:
     def __init__(self, path: str, clock: Callable[[], Nanos] = monotonic_ns) -> None:
         self.clock, self.at = clock, clock()
         self._lines: list[str] = []
-        self._file = open(path, "a+b", buffering=0, opener=open_private)
-        size = self._file.seek(0, os.SEEK_END)
-        if size:
-            self._file.seek(size - 1)
-            if self._file.read(1) != b"\n":
-                self._lines.append("")  # complete the torn line of the previous run
+        self._file = open(path, "ab", buffering=0, opener=open_private)
+        if os.path.isfile(path) and os.path.getsize(path):
+            with open(path, "rb") as earlier:
+                earlier.seek(-1, os.SEEK_END)
+                if earlier.read(1) != b"\n":
+                    self._lines.append("")  # complete the torn line of the previous run
 
     def tick(self) -> None:
         """Start an iteration of the event loop: later events have the current time."""

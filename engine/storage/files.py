@@ -174,7 +174,7 @@ def write_atomically(
     directory failed, `path` has the new content, but a power loss may undo that.
     """
     folder, name = os.path.split(path)
-    temporary = os.path.join(folder, f".{name}.{os.getpid()}.{os.urandom(4).hex()}")
+    temporary = os.path.join(folder, f".{name[:50]}.{os.getpid()}.{os.urandom(4).hex()}")
     fd = os.open(temporary, _PRIVATE, mode)
     try:
         try:

@@ -95,7 +95,7 @@ class EvidenceFolder:
         if not given:
             return
         try:
-            os.makedirs(given, exist_ok=True)
+            os.makedirs(given, 0o700, exist_ok=True)
             if not may_have_files and os.listdir(given):
                 raise RefusedError(f"{given} is not empty: name a new folder.")
         except OSError as error:

@@ -10,13 +10,13 @@ from engine.kernels.frequencies import Batch
 from engine.mapreduce.counting.word_counts import WordCounts, corpus_name
 from engine.mapreduce.units import format_bytes
 from engine.static_files import read_static
+from engine.storage.result_file import kind_with_heads
 from engine.web.job_page import STYLE as JOB_STYLE
 from engine.web.job_page import escape_text, page_head
 from engine.web.plots import COLOURS, Plot, Series, plot_html
 
 HEAD = '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta name="generator" content="engine count">\n'
-"""First bytes of every word-count page. An existing file that begins with them is recognised as an
-earlier page, which may be overwritten."""
+PAGE = kind_with_heads("the page of a count", HEAD)
 STYLE = JOB_STYLE + read_static("web", "plots.css", "count.css")
 ROWS = 25
 GROUPS_MAX = 2 * COLOURS

@@ -9,10 +9,12 @@ from urllib.parse import unquote, urlsplit
 
 from engine.errors import UsageError
 from engine.mapreduce.inputs.input_files import is_url, public_name
-from engine.storage.files import write_atomically
+from engine.mapreduce.request import Request
+from engine.mapreduce.result_paths import job_result_file
+from engine.storage.result_file import ResultFile, kind_with_heads
 from engine.web.job_page import HEAD, render_page
 
-_JSON_HEAD = '{"format": "engine job status 1"'
+REPORT = kind_with_heads("a report", HEAD, '{"format": "engine job status 1"', is_private=True)
 
 
 def default_report_path(out: str) -> str:
@@ -30,40 +32,21 @@ def _local_path(out: str) -> str:
     return unquote(urlsplit(out).path) if out.startswith("file://") else out
 
 
-def check_report_path(path: str, out: str) -> None:
-    """Raise UsageError unless a report may be written to this path."""
-    if not path or "://" in path or os.path.isdir(path) or path.endswith("/"):
-        raise UsageError(f"--report {path}: give the name of a local file, such as report.html.")
-    real, output = os.path.realpath(path), os.path.realpath(_local_path(out))
+def report_file(path: str, request: Request) -> ResultFile:
+    """Return the file for a job's report. Raises EngineError if it may not be written."""
+    real, output = os.path.realpath(path), os.path.realpath(_local_path(request.out))
     if os.path.commonpath([real, output]) == output:
         raise UsageError(
             f"--report {path}: give a file outside of --out, which is only for results."
         )
     folder = os.path.dirname(real)
-    if not os.path.isdir(folder) and os.path.commonpath([folder, output]) != folder:
-        raise UsageError(f"--report {path}: there is no folder {folder}; make it first.")
-    if os.path.lexists(path) and not is_replaceable(path, HEAD, _JSON_HEAD):
-        raise UsageError(f"{path} exists and is not a report; name another file with --report.")
+    is_above_output = os.path.commonpath([folder, output]) == folder
+    return job_result_file(
+        "--report", path, REPORT, [request], force=request.force, makes_folder=is_above_output
+    )
 
 
-def is_replaceable(path: str, *heads: str) -> bool:
-    """Return whether a file may be overwritten by a report: it is empty, or begins with one of
-    `heads`. This protects an input file that was named by mistake."""
-    if not os.path.isfile(path):
-        return False
-    try:
-        with open(path, "rb") as file:
-            start = file.read(max(map(len, heads)))
-    except OSError:
-        return False
-    return not start or start.startswith(tuple(head.encode() for head in heads))
-
-
-def write_report(path: str, status: dict[str, Any]) -> None:
-    """Write the report: as JSON if the name ends in `.json`, else as a page. Raises OSError."""
-    if path.lower().endswith(".json"):
-        data = json.dumps(status).encode() + b"\n"
-    else:
-        data = render_page(status, live=False)
-    os.makedirs(os.path.dirname(os.path.abspath(path)), exist_ok=True)
-    write_atomically(path, data, sync=False)
+def write_report(file: ResultFile, status: dict[str, Any]) -> None:
+    """Write the report: as JSON if the name ends in `.json`, else as a page. Raises EngineError."""
+    is_json = file.name.lower().endswith(".json")
+    file.write(json.dumps(status).encode() + b"\n" if is_json else render_page(status, live=False))

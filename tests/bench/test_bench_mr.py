@@ -319,7 +319,7 @@ def test_failing_job_prints_its_own_error_once():
         ("wordcount /dev/stdin", 2, "can be read only once"),
         ("wordcount missing.txt", 3, "missing.txt"),
         ("wordcount empty.txt", 2, "nothing to measure"),
-        ("wordcount .", 2, "would become a part of the input ."),
+        ("wordcount .", 2, "is among the inputs ."),
         ("wordcont lines.txt", 3, "wordcont"),
         ("wordcount lines.txt --size 1M", 2, "without INPUT"),
         ("--size 0", 2, "nothing to measure"),

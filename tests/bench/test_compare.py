@@ -170,8 +170,9 @@ def test_page_replaces_no_other_file(kind, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     mine = Path(f"bench-{kind}.html")
     mine.write_text(HEAD[:30] + "my own page")
-    for flags, message in (([], "is not the page"), (["--html", "no/a.html"], "no folder")):
-        assert main(["bench", kind, *flags]) == 2
+    cases = ([], 6, "is not the page"), (["--html", "no/a.html"], 2, "no folder")
+    for flags, code, message in cases:
+        assert main(["bench", kind, *flags]) == code
         assert message in capsys.readouterr().err
     assert os.listdir() == [mine.name]
     assert mine.read_text().endswith("my own page")

@@ -196,7 +196,8 @@ def test_values_are_copied_through_files(three: Cluster, kv: InProcess, tmp_path
     revision = kv("append", "copied", "--file", os.devnull).out.strip()
     copy.chmod(0o600)
     (tmp_path / "link").symlink_to(copy)
-    output = json_result(kv("get", "copied", "--output", str(tmp_path / "link"), "--json"))
+    flags = "--output", str(tmp_path / "link"), "--force", "--json"
+    output = json_result(kv("get", "copied", *flags))
     assert (output["file"], output["bytes"]) == (str(tmp_path / "link"), 2 * len(ALL_BYTES))
     assert "value" not in output
     assert copy.read_bytes() == 2 * ALL_BYTES, "the link's target is replaced"
@@ -209,7 +210,7 @@ def test_values_are_copied_through_files(three: Cluster, kv: InProcess, tmp_path
         ALL_BYTES,
         b"",
     )
-    kv.fails(3, "The key 'gone' does not exist", "get", "gone", "--output", str(copy))
+    kv.fails(3, "The key 'gone' does not exist", "get", "gone", "--output", str(copy), "--force")
     assert copy.read_bytes() == 2 * ALL_BYTES, "nothing is written for a missing key"
     assert sorted(path.name for path in tmp_path.iterdir()) == ["copy", "link", "source"]
 
@@ -225,8 +226,8 @@ def test_unusable_value_files_are_refused(kv: InProcess, tmp_path: Path) -> None
     with open(none, "wb") as file:
         file.truncate(10 << 30)  # takes no space on the disk, and no memory
     kv.fails(6, f"{none} has 10,737,418,240 bytes", "put", "file", "--file", none)
-    kv.fails(2, "cannot be written: Is a directory", "get", "file", "--output", folder)
-    kv.fails(2, "cannot be written: No such file", "get", "file", "--output", f"{folder}/x/y")
+    kv.fails(2, "give the name of a local file", "get", "file", "--output", folder)
+    kv.fails(2, "there is no folder", "get", "file", "--output", f"{folder}/x/y")
     assert kv("get", "file", "--raw", "--json").code == 2
     assert kv("get", "file", "--raw") == (0, "v", "")
     assert kv("put", "file", "--lease", "0", "w").code == 0, "VALUE may follow flags"
@@ -945,8 +946,8 @@ def test_snapshot_and_restore(tmp_path: Path, cli: InProcess) -> None:
         assert again == {
             "file": f"{backup}2", "revision": revision, "bytes": size(f"{backup}2"),
         }  # fmt: skip
-        cli.fails(6, "exists already: name a new file", "backup", backup, *at)
-        cli.fails(2, "cannot be created", "backup", str(tmp_path / "no" / "f"), *at)
+        cli.fails(6, "exists: name another file", "backup", backup, *at)
+        cli.fails(2, "there is no folder", "backup", str(tmp_path / "no" / "f"), *at)
         cli.fails(6, "is not empty", "restore", backup, "--dir", made.dir)
     assert not [name for name in os.listdir(tmp_path) if name.startswith("backup.")]
     damaged_backups(tmp_path, cli)

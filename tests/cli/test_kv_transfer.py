@@ -140,7 +140,7 @@ def test_failed_export_keeps_the_old_file(
         store.put(key, b"x" * HALF_PAGE)
     Path("out").write_text("old")
     monkeypatch.setattr(KeyExport, "_read_page", fail)
-    assert kv("export", "out").code == 4
+    assert kv("export", "out", "--force").code == 4
     assert kv("export", "prefix/").code == 2
     assert (os.listdir(), Path("out").read_text()) == (["out"], "old")
 

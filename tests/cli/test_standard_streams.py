@@ -8,6 +8,7 @@ import shlex
 import sys
 from argparse import Action, ArgumentParser
 from collections.abc import Iterator
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -180,8 +181,10 @@ def test_every_path_takes_a_stream_or_refuses_it() -> None:
     assert refused == {"give a path, such as ./- for the name -", "`engine keys new` creates one"}
 
 
-@pytest.mark.parametrize("flag", ["--out", "--report", "--scratch"])
-@pytest.mark.parametrize("path", ["-", "/proc/self/fd/1"])
+@pytest.mark.parametrize(
+    ("flag", "path"),
+    [("--report", "-"), *product(("--out", "--scratch"), ("-", "/proc/self/fd/1"))],
+)
 def test_job_refuses_stdout_as_a_path(capsys: Capture, flag: str, path: str) -> None:
     assert program.run(["mr", "run", "wordcount", "in.txt", "--top", "1", flag, path]) == 2
     assert f"{flag} {path} cannot be a standard stream" in capsys.readouterr().err

@@ -361,6 +361,16 @@ def test_a_folder_filled_by_hand_is_recognised(tmp_path, books, site):
     assert site.requests == []
 
 
+def test_own_file_with_the_name_of_a_book_needs_force(tmp_path, books):
+    mirror, texts = mirror_folder(tmp_path / "mirror"), tmp_path / "texts"
+    mirror_folder(texts, BOOKS | {"two.txt": b"mine"})
+    with pytest.raises(RefusedError, match=r"two\.txt exists"):
+        fetch(str(texts), mirror, catalogue=books)
+    assert contents(texts)["two.txt"] == b"mine"
+    fetch(str(texts), mirror, catalogue=books, force=True)
+    assert contents(texts) == BOOKS
+
+
 def test_a_damaged_text_is_fetched_again(tmp_path, books):
     mirror = mirror_folder(tmp_path / "mirror")
     to = tmp_path / "texts"

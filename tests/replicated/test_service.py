@@ -30,6 +30,7 @@ from engine.kv.client import Store
 from engine.replicated import MethodFailed, Replicas, command, connect, connect_async
 from engine.replicated.definition import load_class
 from engine.replicated.outside_state import OutsideState
+from engine.storage.result_file import ResultFile
 
 CLASSES = Path(__file__).with_name("example_classes.py")
 examples = sys.modules[load_class(f"{CLASSES}:Box").cls.__module__]
@@ -271,7 +272,11 @@ def test_clock_halts_the_group_until_a_corrected_class_takes_over(tmp_path):
         eventually(lambda: halted() == [1, 1, 1], "the halt of all replicas")
     with Replicas(examples.WithClock, tmp_path):
         assert "touch (command 3)" in refusal()
-        backup.save(resolve_cluster(str(tmp_path)), str(tmp_path / "backup"), timeout=WATCHDOG)
+        backup.save(
+            resolve_cluster(str(tmp_path)),
+            ResultFile("FILE", str(tmp_path / "backup")),
+            timeout=WATCHDOG,
+        )
     backup.restore(str(tmp_path / "backup"), str(new := tmp_path / "new"), 1)
     with (
         Replicas(examples.Counter, new),

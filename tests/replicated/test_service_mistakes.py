@@ -21,6 +21,7 @@ from engine.kv.cluster_config import load_cluster
 from engine.replica.client import AdminClient
 from engine.replicated import MethodFailed, Replicas, connect, connect_async
 from engine.replicated.definition import load_class
+from engine.storage.result_file import ResultFile
 
 CLASSES = Path(__file__).with_name("example_classes.py")
 examples = sys.modules[load_class(f"{CLASSES}:Box").cls.__module__]
@@ -67,7 +68,7 @@ def test_query_that_changes_the_object_reaches_no_command_snapshot_or_backup(tmp
                 ledger.branch_balance("typo")
         assert ledger.branch_balance("typo") == 0  # too deep to be noticed without a check
         assert ledger.deposit("ann") == (1, 0, b"")
-        backup.save(resolve_cluster(str(data)), str(saved), timeout=WATCHDOG)
+        backup.save(resolve_cluster(str(data)), ResultFile("FILE", str(saved)), timeout=WATCHDOG)
         eventually(lambda: ledger.accounts() == ["ann"], "a new copy for queries")
     backup.restore(str(saved), str(restored), 1)
     for path in (data, restored):
@@ -170,7 +171,11 @@ def test_class_attribute_is_reported_and_survives_a_restart(tmp_path):
         eventually(lambda: "WithClassAttribute.items has changed" in (data / "1.log").read_text())
         eventually(lambda: "No snapshots" in engine("kv", "status", "--cluster", data).err)
         with pytest.raises(RefusedError, match=r"WithClassAttribute\.items has changed"):
-            backup.save(resolve_cluster(str(data)), str(tmp_path / "backup"), timeout=WATCHDOG)
+            backup.save(
+                resolve_cluster(str(data)),
+                ResultFile("FILE", str(tmp_path / "backup")),
+                timeout=WATCHDOG,
+            )
     with Replicas(cls, data), connect(cls, data, timeout=WATCHDOG) as client:
         assert client.get("a") == 1
 
@@ -179,7 +184,7 @@ def test_class_with_a_lazy_constant_is_backed_up_and_restored(tmp_path):
     cls, data, saved = examples.WithLazyConstant, tmp_path / "data", str(tmp_path / "backup")
     with Replicas(cls, data, 1), connect(cls, data, timeout=WATCHDOG) as client:
         assert [client.add(word) for word in ("cat", "the")] == [1, 1]
-        backup.save(resolve_cluster(str(data)), saved, timeout=WATCHDOG)
+        backup.save(resolve_cluster(str(data)), ResultFile("FILE", saved), timeout=WATCHDOG)
     backup.restore(saved, str(restored := tmp_path / "restored"), 1)
     with Replicas(cls, restored), connect(cls, restored, timeout=WATCHDOG) as client:
         assert [client.add(word) for word in ("the", "dog")] == [1, 2]

@@ -128,7 +128,7 @@ SUITES = {
         bench/test_store benchmarks/test_store project/test_compiled_modules
         project/test_minimal_python cli/test_kv_transfer
         kv/processes/test_quarantine cli/test_chaos_server benchmarks/test_kernel_workloads
-        cli/test_terminal cli/test_fault_reports cli/test_saved_files
+        cli/test_terminal cli/test_fault_reports cli/test_saved_files cli/test_result_files
         """,
         "bench jobs labs redis simulations store-pages tool-pages",
         soak_slices=2,

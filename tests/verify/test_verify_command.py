@@ -193,7 +193,7 @@ def test_from_stdin(call, monkeypatch: pytest.MonkeyPatch) -> None:
         (["nothing.jsonl", "--model", "lock"], 3, "There is no history nothing.jsonl."),
         ([".", "--model", "lock"], 2, ". cannot be read"),
         (["history.jsonl", "--model", "lock"], 2, "history.jsonl, line 1: this model has no"),
-        (["history.jsonl", "--model", "register", "--html", "no/x"], 6, "no/x cannot be written"),
+        (["history.jsonl", "--model", "register", "--html", "no/x"], 2, "there is no folder"),
     ],
 )
 def test_misuse_is_one_sentence(arguments, code, reason, tmp_path, call) -> None:

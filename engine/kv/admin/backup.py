@@ -10,11 +10,11 @@ revisions that no other cluster has used (`engine.kv.admin.revision_bump`).
 from __future__ import annotations
 
 import os
-import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import chain
 from math import inf
+from tempfile import mkdtemp
 from time import monotonic, time_ns
 
 from engine.closeable import Closeable
@@ -42,13 +42,19 @@ from engine.kv.hosts.folders import create_cluster, create_private_folder, new_f
 from engine.kv.hosts.initial_data import InitialSnapshot
 from engine.kv.socket_directory import remove_socket_directory
 from engine.kv.state.snapshot_codec import HEAD
+from engine.permissions import open_private
 from engine.raft.membership import encode_configuration, initial_configuration
 from engine.replica.client import AdminClient
 from engine.replica.client_messages import AdminReply
 from engine.replica.config import GROUP
 from engine.storage.entries import SnapshotMarker
-from engine.storage.files import sync_directory, sync_file, unlink_if_exists, write_atomically
+from engine.storage.files import (
+    remove_tree,
+    sync_file,
+    write_atomically,
+)
 from engine.storage.filesystem import LocalDirectory, LocalFile
+from engine.storage.result_file import ResultFile
 from engine.storage.segments import WalConfig
 from engine.storage.snapshots import Snapshot, SnapshotStore, read_file_chunks, read_header
 from engine.waiting import wait_until
@@ -84,13 +90,10 @@ class StoreAdminClient(AdminClient):
 
 
 def save(
-    endpoints: ClusterEndpoints, path: str, *, timeout: float | None = 60.0, replace: bool = False
+    endpoints: ClusterEndpoints, file: ResultFile, *, timeout: float | None = 60.0
 ) -> messages.SnapshotTaken:
-    """Write a backup of a running cluster to a new file, with all writes that were acknowledged
-    before this call. With `replace` the file may exist, and stays as it is unless the backup is
-    complete. Raises EngineError."""
-    if os.path.lexists(path) and not (replace and os.path.isfile(path)):
-        raise existing_file_error(path)
+    """Write a backup of a running cluster to a file, with all writes that were acknowledged before
+    this call. An existing file stays as it is unless the backup is complete. Raises EngineError."""
     endpoints = endpoints.with_timeout(timeout)
     statuses = [endpoints.wait_for_leader()[1]] if endpoints.file else endpoints.statuses().values()
     if any("shards" in dict(status.figures) for status in statuses):
@@ -107,58 +110,53 @@ def save(
     options = endpoints.connection_options
     with Store(clients, timeout=timeout, **options) as store:
         revision = store.info().revision
-    return fetch_snapshot(endpoints, path, revision, timeout, replace=replace)
+    with scratch_folder(file.name, file.folder) as scratch:
+        snapshot = fetch_snapshot(endpoints, draft := f"{scratch}/backup", revision, timeout)
+        file.publish(draft)
+    return snapshot
+
+
+@contextmanager
+def scratch_folder(name: str, parent: str | None) -> Iterator[str]:
+    """Create a private folder in `parent` for the work on the file `name`, yield its path, and
+    delete it when the block ends. An OSError becomes an EngineError."""
+    try:
+        scratch = mkdtemp(prefix=f"{os.path.basename(name)[:50]}.", dir=parent)
+        try:
+            yield scratch
+        finally:
+            remove_tree(scratch)
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        raise EngineError(f"{name} cannot be written: {error.strerror}.") from None
 
 
 def fetch_snapshot(
-    endpoints: ClusterEndpoints,
-    path: str,
-    revision: int,
-    timeout: float | None,
-    *,
-    replace: bool = False,
+    endpoints: ClusterEndpoints, path: str, revision: int, timeout: float | None
 ) -> messages.SnapshotTaken:
     """Take a snapshot of a running cluster at this revision or a later one, and write it to a
-    file, which must be new without `replace`. Raises EngineError."""
+    temporary file. Raises EngineError, or OSError for the file."""
     options = endpoints.connection_options
     for _ in range(ATTEMPTS):
         replica, _ = endpoints.wait_for_leader()
         with StoreAdminClient(replica.admin, timeout=timeout, **options) as client:
             snapshot = client.take_snapshot()
-            if snapshot.revision >= revision and _download(client, snapshot, path, replace):
+            if snapshot.revision >= revision and _download(client, snapshot, path):
                 return snapshot._replace(size=snapshot.size or os.path.getsize(path))
     raise EngineError(f"No snapshot could be read completely in {ATTEMPTS} attempts: try again.")
 
 
-def _download(
-    client: StoreAdminClient, snapshot: messages.SnapshotTaken, path: str, replace: bool
-) -> bool:
-    temporary = f"{path}.{secrets.token_hex(4)}"
-    try:
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    except OSError as error:
-        raise UsageError(f"{path} cannot be created: {error.strerror}.") from None
-    try:
-        with open(descriptor, "wb") as file:
-            while file.tell() < (snapshot.size or inf):
-                chunk = client.fetch_chunk(snapshot.last, file.tell())
-                if not chunk:
-                    break  # the snapshot has ended, or was deleted; the check below tells which
-                file.write(chunk)
-            file.flush()
-            sync_file(descriptor)
-        if not _is_intact(temporary):
-            return False
-        if replace:
-            os.replace(temporary, path)
-            sync_directory(os.path.dirname(os.path.abspath(path)))
-        else:
-            publish_file(temporary, path)
-        return True
-    except OSError as error:
-        raise EngineError(f"{path} cannot be written: {error.strerror}.") from None
-    finally:
-        unlink_if_exists(temporary)
+def _download(client: StoreAdminClient, snapshot: messages.SnapshotTaken, path: str) -> bool:
+    with open(path, "wb", opener=open_private) as file:
+        while file.tell() < (snapshot.size or inf):
+            chunk = client.fetch_chunk(snapshot.last, file.tell())
+            if not chunk:
+                break  # the snapshot has ended, or was deleted; the check below tells which
+            file.write(chunk)
+        file.flush()
+        sync_file(file.fileno())
+    return _is_intact(path)
 
 
 def _is_intact(path: str) -> bool:
@@ -173,23 +171,6 @@ def _is_intact(path: str) -> bool:
         except DamagedData:
             return False
         return True
-
-
-def existing_file_error(path: str) -> RefusedError:
-    """Return the error for a backup that would overwrite the existing file `path`."""
-    return RefusedError(
-        f"{path} exists already: name a new file, or replace a backup with --force."
-    )
-
-
-def publish_file(temporary: str, path: str) -> None:
-    """Give the finished file `temporary` its final name `path`, as a hard link, and sync the
-    folder. Raises RefusedError if `path` exists, or OSError."""
-    try:
-        os.link(temporary, path)
-    except FileExistsError:
-        raise existing_file_error(path) from None
-    sync_directory(os.path.dirname(os.path.abspath(path)))
 
 
 def restore(path: str, folder: str, replica_count: int) -> Sequence[ReplicaInfo]:

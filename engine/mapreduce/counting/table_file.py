@@ -9,18 +9,19 @@ import sys
 from io import BufferedWriter, FileIO
 
 from engine.errors import JobFailed, UsageError
-from engine.mapreduce.counting.result_paths import check_table_path
 from engine.mapreduce.counting.table_formats import TableFormat
 from engine.mapreduce.counting.table_storage import open_stored, remove_stored
 from engine.mapreduce.counting.word_counts import WordCounts
-from engine.mapreduce.counting.work_folder import WorkFolder, existing_file
-from engine.mapreduce.inputs.input_files import public_name
+from engine.mapreduce.counting.work_folder import WorkFolder
+from engine.mapreduce.inputs.input_files import is_url, public_name
 from engine.mapreduce.job import Job
 from engine.mapreduce.outputs.output_formats import COMPRESSIONS, OutputFormat
 from engine.mapreduce.request import Request
+from engine.mapreduce.result_paths import check_table_url, job_result_file
 from engine.runtime.system import IS_LINUX, start_writeback
 from engine.static_typing import Any, BinaryIO
 from engine.storage.files import sync_file
+from engine.storage.result_file import ResultFile
 from engine.terminal import data_writer
 
 FORMATS = ("csv", "tsv", "jsonl", "parquet")
@@ -32,8 +33,8 @@ class EagerFile(FileIO):
     """A new file that asks the operating system to start writing its data to disk at once, so that
     the final sync is short."""
 
-    def __init__(self, path: str) -> None:
-        super().__init__(path, "wb")
+    def __init__(self, path: str, mode: int) -> None:
+        super().__init__(path, "wb", opener=lambda name, flags: os.open(name, flags, mode))
         self._submitted = 0
 
     def write(self, data: Any, /) -> int:
@@ -72,13 +73,20 @@ class TableFile:
     def __init__(self, counts: WordCounts, top: int | None) -> None:
         self._counts, self._top, request = counts, top, counts.requests[0]
         self.path = None if request.out == "-" else request.out
-        self._format = TableFormat(*_format_of(request), request.spreadsheet, counts.columns)
+        self._local: ResultFile | None = None
+        force = request.force or request.resume  # `WorkFolder.publish` checks a resume
+        if self.path is not None and not is_url(self.path):
+            self._local = job_result_file(
+                "--out", self.path, None, counts.requests, force=force, makes_folder=True
+            )
+        self.is_stream = self.path is None or bool(self._local and self._local.is_stream)
+        self.is_stdout = self.path is None or bool(self._local and self._local.descriptor == 1)
+        names = _format_of(request, is_stream=self.is_stream)
+        self._format = TableFormat(*names, request.spreadsheet, counts.columns)
         self._format.output_format.check(Job)
-        if self.path is not None:
-            exists = check_table_path(self.path, counts.requests)
-            if exists and not request.force and not request.resume:
-                raise existing_file(self.path)
-        elif sys.stdout.isatty() and self._format.output_format != OutputFormat():
+        if self.path is not None and self._local is None:
+            check_table_url(self.path, counts.requests, force=force)
+        if self.is_stdout and sys.stdout.isatty() and self._format.output_format != OutputFormat():
             raise UsageError("Standard output is a terminal: redirect it, or give --out FILE.")
         self.rows = 0
         self.first_rows: list[tuple[Any, ...]] = []
@@ -91,7 +99,12 @@ class TableFile:
                 self._write_to(output)
                 output.flush()
                 return
-            with BufferedWriter(EagerFile(folder.draft_path)) as file:
+            if self._local and self._local.is_stream:
+                with open(self._local.open_stream(), "wb") as stream:
+                    self._write_to(stream)
+                return
+            mode = self._local.mode(0o666) if self._local else 0o600
+            with BufferedWriter(EagerFile(folder.draft_path, mode)) as file:
                 self._write_to(file)
                 file.flush()
                 sync_file(file.fileno())
@@ -101,7 +114,7 @@ class TableFile:
         except OSError as error:
             where = error.filename or public_name(self.path or "Standard output")
             text = f"{where}: {error.strerror or error}"
-            if self.path is not None:
+            if not self.is_stream:
                 folder.keep_counts()
                 text += f"; correct that, and --resume uses the counts in {folder.path}"
             raise JobFailed(f"{text}.") from error
@@ -147,12 +160,12 @@ def _copy(source: BinaryIO, target: BinaryIO) -> None:
         put(chunk + source.readline() if is_terminal else chunk)  # a terminal needs whole lines
 
 
-def _format_of(request: Request) -> tuple[str, str]:
+def _format_of(request: Request, *, is_stream: bool) -> tuple[str, str]:
     """Return the format and the compression, from the flags or else from the name of the file."""
     stem, suffix = os.path.splitext(request.out.lower())
     compression = next((name for name, (end, _) in COMPRESSIONS.items() if end == suffix), "")
     named = (os.path.splitext(stem)[1] if compression else suffix)[1:].replace("ndjson", "jsonl")
-    is_csv = request.out == "-" or (request.spreadsheet and named not in FORMATS)
+    is_csv = (is_stream or request.spreadsheet) and named not in FORMATS
     name, known = request.output_format or ("csv" if is_csv else named), ", ".join(FORMATS)
     if request.output_format and name not in FORMATS:
         raise UsageError(f"--format {name}: give one of {known}.")

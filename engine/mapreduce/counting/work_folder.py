@@ -45,6 +45,7 @@ from engine.storage.files import (
     unlink_if_exists,
     write_atomically,
 )
+from engine.storage.result_file import existing_file
 from engine.terminal import print_notice
 
 if TYPE_CHECKING:
@@ -166,7 +167,7 @@ class WorkFolder:
             from engine.mapreduce.sinks.staging import try_lock_staging
 
             return try_lock_staging(self.path, public_name(self._result_url))
-        os.makedirs(self.path, exist_ok=True)
+        os.makedirs(self.path, 0o700, exist_ok=True)
         try:
             lock = DirectoryLock(self.path)
         except FileNotFoundError:
@@ -357,14 +358,16 @@ class WorkFolder:
     def publish(self) -> None:
         """Rename or upload the finished table from `draft_path` to its final place.
 
-        Without --force, an existing file is accepted only if it has the same bytes: this count may
-        have written it just before it was killed. Otherwise this raises RefusedError.
+        Without --force, an existing file is accepted only if it is empty or has the same bytes:
+        this count may have written it just before it was killed. Otherwise this raises
+        RefusedError.
         """
         assert self._result is not None
         if self._result_url:
             self._upload(self._result_url)
             return
-        if os.path.exists(self._result) and not os.path.exists(self._inside("replace")):
+        has_content = os.path.exists(self._result) and os.path.getsize(self._result)
+        if has_content and not self._has_any("replace"):
             from filecmp import cmp
 
             if not cmp(self.draft_path, self._result, shallow=False):
@@ -389,11 +392,4 @@ class WorkFolder:
             text = str(error).replace("cannot be read", "cannot be written")
             raise JobFailed(f"{text.rstrip('.')}, then finish with --resume.") from None
         self._is_resumed = False
-        raise existing_file(url)
-
-
-def existing_file(path: str) -> RefusedError:
-    """Return the error to raise if a file exists already at the path of the count's result."""
-    return RefusedError(
-        f"{public_name(path)} exists: name another file, or replace it with --force."
-    )
+        raise existing_file(public_name(url))

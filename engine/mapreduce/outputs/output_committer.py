@@ -166,7 +166,9 @@ class OutputDirectory:
                 )
         elif not force and not resume:
             if manifest:
-                raise RefusedError(
+                from engine.storage.result_file import ResultExists
+
+                raise ResultExists(
                     f"{self.path} holds the output of a job: name another --out, "
                     "or replace it with --force."
                 )

@@ -34,6 +34,7 @@ from engine.mapreduce.sinks.sink import Sink
 from engine.mapreduce.step_folder import FAILED
 from engine.mapreduce.store_url import is_store_url
 from engine.storage.files import DirectoryLock, remove_tree, unlink_if_exists, write_atomically
+from engine.storage.result_file import ResultExists
 
 WAS_KILLED = "holds a job that was killed: finish it with --resume, or start over with --force."
 
@@ -98,7 +99,7 @@ def check_sink(request: Request, sink: Sink, may_replace: bool) -> dict[str, Any
     if state.manifest is not None and not state.complete:
         raise RefusedError(f"{sink.name} {WAS_KILLED}")
     what = "the output of a job" if state.manifest else "data that is not the output of a job"
-    raise RefusedError(f"{sink.name} holds {what}: name another --out, or replace it with --force.")
+    raise ResultExists(f"{sink.name} holds {what}: name another --out, or replace it with --force.")
 
 
 def _load(sink: Sink, out: str) -> None:

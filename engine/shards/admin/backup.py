@@ -20,7 +20,6 @@ Shards are in any order. `engine.shards.admin.restore` creates a new store from 
 from __future__ import annotations
 
 import os
-import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from math import inf
@@ -29,12 +28,10 @@ from time import monotonic, time_ns
 from engine.errors import (
     ConnectionFailed,
     DamagedData,
-    EngineError,
     OutcomeUnknown,
     RefusedError,
-    UsageError,
 )
-from engine.kv.admin.backup import existing_file_error, fetch_snapshot, open_backup, publish_file
+from engine.kv.admin.backup import fetch_snapshot, open_backup, scratch_folder
 from engine.kv.client.shard_operations import unpack_revisions
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import has_cluster_file
@@ -55,8 +52,8 @@ from engine.shards.deployments.deployment import Deployment
 from engine.shards.deployments.lookup import find_deployment, open_deployment
 from engine.shards.deployments.store_folders import has_cluster
 from engine.shards.group.group_snapshot import read_served_shards, store_chunks
-from engine.storage.files import remove_tree, sync_directory
 from engine.storage.filesystem import LocalDirectory, LocalFile
+from engine.storage.result_file import ResultFile
 from engine.storage.snapshots import Snapshot, SnapshotStore, read_file_chunks
 from engine.terminal import quote_path
 from engine.waiting import Deadline
@@ -87,22 +84,22 @@ class BackupOrigin(Record):
 
 
 def save(
-    folder: str | Deployment, path: str, *, timeout: float | None = 60.0, replace: bool = False
+    folder: str | Deployment, file: ResultFile, *, timeout: float | None = 60.0
 ) -> SavedBackup:
-    """Write a backup of a sharded store to the new file `path`. `folder` is the store's folder or
-    cluster file.
+    """Write a backup of a sharded store to a file. `folder` is the store's folder or cluster file.
 
-    With `replace`, an existing file is replaced, but only once the backup is complete. `timeout`
-    limits the wait for each group's snapshot. Raises EngineError.
+    An existing file is replaced only once the backup is complete. `timeout` limits the wait for
+    each group's snapshot. Raises EngineError.
     """
-    if os.path.lexists(path) and not (replace and os.path.isfile(path)):
-        raise existing_file_error(path)
     store = open_for_backup(folder) if isinstance(folder, str) else folder
     began, records = time_ns(), collect_records(store)
     origin = BackupOrigin(records.registry.store if records.registry else "", began)
     revisions = _revisions(store, records, timeout)
     count = len(revisions)
-    with scratch_folder(path) as scratch, closing(LocalDirectory(scratch)) as directory:
+    with (
+        scratch_folder(file.name, file.folder) as scratch,
+        closing(LocalDirectory(scratch)) as directory,
+    ):
         writer = SnapshotStore(directory, GROUP).writer(0, 0, b"")
         writer.write(pack_chunk(HEAD, (VERSION, encode_sharding(records.configuration))))
         collector = ShardCollector(writer.write, dict(enumerate(revisions)))
@@ -110,11 +107,7 @@ def save(
         writer.write(pack_chunk(ORIGIN, tuple(origin)))
         writer.write(pack_chunk(END, (count,)))
         written = writer.finish()  # reads the file back and verifies it
-        if replace:
-            os.replace(os.path.join(scratch, written.name), path)
-            sync_directory(os.path.dirname(os.path.abspath(path)))
-        else:
-            publish_file(os.path.join(scratch, written.name), path)
+        file.publish(os.path.join(scratch, written.name))
     return SavedBackup(count, written.size)
 
 
@@ -159,23 +152,6 @@ def _unserved_error(store: Deployment, shards: Iterable[int]) -> ConnectionFaile
         f"No group serves {format_shards(shards)}, so there is no backup: see `engine shards "
         f"status --cluster {quote_path(store.location)}`."
     )
-
-
-@contextmanager
-def scratch_folder(path: str) -> Iterator[str]:
-    """Create a temporary folder next to `path`, yield its name, and delete it when the block
-    ends."""
-    scratch = f"{path}.{secrets.token_hex(4)}"
-    try:
-        os.mkdir(scratch, 0o700)
-    except OSError as error:
-        raise UsageError(f"{path} cannot be created: {error.strerror}.") from None
-    try:
-        yield scratch
-    except OSError as error:
-        raise EngineError(f"{path} cannot be written: {error.strerror}.") from None
-    finally:
-        remove_tree(scratch)
 
 
 def _collect_shards(

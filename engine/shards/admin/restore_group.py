@@ -20,7 +20,7 @@ from itertools import chain
 from time import time_ns
 
 from engine.errors import ConnectionFailed, NotFoundError, RefusedError
-from engine.kv.admin.backup import fetch_snapshot, open_backup
+from engine.kv.admin.backup import fetch_snapshot, open_backup, scratch_folder
 from engine.kv.admin.revision_bump import CLOCK_MIN, bump_revisions
 from engine.kv.cluster_file import HostAddress
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
@@ -34,7 +34,6 @@ from engine.shards.admin.backup import (
     read_configuration,
     read_origin,
     read_shards,
-    scratch_folder,
 )
 from engine.shards.admin.group_records import (
     WAIT_SECONDS,
@@ -228,7 +227,8 @@ class _Restore:
         holders = shards_in_state(reports, "serving")
         missing = [shard for shard in range(len(configuration.owners)) if shard not in holders]
         holders |= {shard: self._heir(shard, configuration, reports) for shard in missing}
-        with scratch_folder(os.path.join(self._store.location, "copies")) as scratch:
+        location = self._store.location
+        with scratch_folder(os.path.join(location, "copies"), location) as scratch:
             files = {BACKUP: path, **self._fetch_copies(reports, missing, scratch)}
             sources, clock = _choose_sources(files, missing), time_ns()
             writers, known = {}, {group: self.endpoints[group] for group in self._groups}

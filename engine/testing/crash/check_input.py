@@ -7,6 +7,7 @@ import signal
 from collections.abc import Sequence
 
 from engine.errors import UsageError
+from engine.permissions import open_private
 from engine.record import Record
 from engine.testing.crash.folders import FolderWriter
 from engine.testing.crash.tree import State
@@ -34,7 +35,7 @@ class CheckInput(Record):
             FolderWriter(path).write(self.state)
             for ending, data in zip(endings[1:], self.printed, strict=True):
                 if data:
-                    with open(path + ending, "xb") as file:
+                    with open(path + ending, "xb", opener=open_private) as file:
                         file.write(data)
         except OSError as error:
             raise UsageError(

@@ -7,14 +7,14 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from engine.static_files import read_static
+from engine.storage.result_file import kind_with_heads
 from engine.testing.crash.report import CrashFinding, CrashReport, crash_text, source_text
 from engine.testing.crash.settings import FAILURE_KINDS, KINDS
 from engine.testing.crash.tree import counted
 from engine.web.job_page import STYLE, escape_text, page_head
 
 HEAD = '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta name="generator" content="engine crash">\n'
-"""First lines of every generated page. They identify an existing file as a page that `engine crash`
-wrote earlier."""
+PAGE = kind_with_heads("the page of a crash test", HEAD, is_private=True)
 COLORS = {"ok": "good", "failed": "bad", "undecided": "care"}
 PRINTED_BYTES = 300
 FAILURE = "failure"

@@ -157,7 +157,7 @@ def test_existing_file_is_replaced_only_by_force(count, texts):
     os.symlink("mine.csv", "f.csv")
     count.fails(6, "f.csv exists", "texts", "--out", "f.csv")
     count.fails(6, "mine.csv exists", "texts", "--out", "f.csv", "--resume")
-    count.fails(6, "f.csv exists", "texts", "--html", "f.csv")
+    count.fails(6, "f.csv exists and is not the page", "texts", "--html", "f.csv")
     count.fails(3, "absent", "absent", "--out", "f.csv", "--force")
     assert Path("mine.csv").read_text() == "mine"
     assert count("texts", "--out", "f.csv", "--force").code == 0
@@ -168,14 +168,14 @@ def test_existing_file_is_replaced_only_by_force(count, texts):
 @pytest.mark.parametrize(
     ("code", "text", "words"),
     [
-        (2, "a later count would read it", "texts --out texts/new/f.csv"),
-        (2, "a later count would read it", ". --html f.html"),
-        (2, "a later count would read it", "texts/a.txt --against t*/** --out texts/x/f.csv"),
-        (2, "a later count would read it", "texts/a.txt --out texts/a.txt --format csv --force"),
+        (2, "a later run would read it", "texts --out texts/new/f.csv"),
+        (2, "a later run would read it", ". --html f.html"),
+        (2, "a later run would read it", "texts/a.txt --against t*/** --out texts/x/f.csv"),
+        (2, "would replace an input", "texts/a.txt --out texts/a.txt --format csv --force"),
         (2, "ends in .csv, .tsv", "texts --out counts"),
         (2, "give one of csv, tsv", "texts --out f.csv --format pairs"),
-        (2, "local, regular file", "texts --out texts --format csv"),
-        (2, "local, regular file", "texts --html s3://bucket/f.html"),
+        (2, "a local file", "texts --out texts --format csv"),
+        (2, "a local file", "texts --html s3://bucket/f.html"),
         (2, "leave out .gz", "texts --out f.parquet.gz"),
         (2, "--spreadsheet writes CSV", "texts --out f.tsv --spreadsheet"),
         (2, "both name f.csv", "texts --out f.csv --html f.csv"),

@@ -10,14 +10,17 @@ import socket
 import struct
 import sys
 import termios
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import psutil
 import pytest
 from documented_examples import blocks_of, run_page
 from harness import digest, programs
 from mapreduce.monitoring.watched_jobs import JOBS, Gate, address_of, status_at
-from support import eventually, is_running
+from support import WATCHDOG, eventually, is_running
 
 from engine.errors import JobFailed
 from engine.mapreduce import client
@@ -141,7 +144,7 @@ def test_refused_command_and_idle_resume_keep_the_report():
 @pytest.mark.parametrize(
     ("path", "reason"),
     [
-        ("in/a", "is not a report"),
+        ("in/a", "among the inputs"),
         ("out/r.html", "outside of --out"),
         ("missing/r.html", "no folder"),
         ("in", "a local file"),
@@ -162,12 +165,11 @@ def test_default_report_is_beside_the_output_or_in_the_working_directory(folder)
     assert names == [f"{name}-report.html" for name in expected]
 
 
-def test_report_without_a_scheduler_has_summary_counters_and_errors(monkeypatch, capsys):
+def test_report_without_a_scheduler_has_summary_counters_and_errors(monkeypatch):
     summary = Summary(2.0, 4_000_000, 7, 5, 2, {}, 0, "out", 1, ("line 3",), 0, {}, (), {"n": 7})
     monkeypatch.setattr(client, "run", lambda request: summary)
     flags = ("--on", "spark://127.0.0.1:0", "--report", "r.html")
     assert mr("wordcount", *flags) == 0
-    assert "on Spark" in capsys.readouterr().err
     for text in ("Done in", "2.0 MB/s", "<dt>n</dt><dd>7</dd>", "line 3", "own web UI"):
         assert text in Path("r.html").read_text()
 
@@ -207,6 +209,22 @@ def test_status_is_served_while_an_inline_job_holds_the_gil(folder):
     assert not is_running(server)
     assert digest(Path("o")) == expected
     assert "Done in" in Path("o-report.html").read_text()
+
+
+@pytest.mark.processes
+def test_every_path_of_the_status_page_needs_the_token(folder):
+    with programs(folder) as start, Gate(folder, "a") as gate:
+        job = start("mr", "run", "jobs.py:Count", "in", "--out", "o", "--status")
+        address = urlsplit(address_of(job))
+        gate.wait_for_worker()
+        for path in ("/", "/status.json", "/next.html"):
+            for query, code in (("", 403), ("token=wrong", 403), (address.query, 200)):
+                with closing(HTTPConnection(address.netloc, timeout=WATCHDOG)) as connection:
+                    connection.request("GET", f"{path}?{query}")
+                    assert connection.getresponse().status == code
+        gate.open()
+        job.succeed()
+    assert address.query.removeprefix("token=") not in Path("o-report.html").read_text()
 
 
 @pytest.mark.processes

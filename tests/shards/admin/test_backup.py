@@ -28,6 +28,7 @@ from engine.shards.admin.restore import restore
 from engine.shards.group.group_snapshot import encode_group
 from engine.shards.group.group_state import GroupState
 from engine.storage.filesystem import LocalDirectory
+from engine.storage.result_file import ResultFile
 from engine.storage.snapshots import SnapshotStore, read_file_chunks
 
 SHARDS = 4
@@ -63,7 +64,7 @@ def backup(store: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
     with Store(store, timeout=WATCHDOG) as client:
         for shard in range(SHARDS):
             client.put(*keys_of(shard, SHARDS, 1), b"v")
-    save(store, str(path))
+    save(store, ResultFile("FILE", str(path)))
     return path
 
 
@@ -99,7 +100,7 @@ def test_moving_shards_are_saved_once(store: str, tmp_path: Path) -> None:
             for key in keys:
                 client.put(key, b"%d" % number)
             path = tmp_path / f"backup-{number}"
-            assert save(store, str(path)).shards == SHARDS
+            assert save(store, ResultFile("FILE", str(path))).shards == SHARDS
             found = read_backup(path)
             assert sorted(found) == [*range(SHARDS)]
             values = [one.key_table.value(key) for key in keys for one in found.values()]
@@ -164,7 +165,7 @@ def test_backups_of_groups_and_stores_are_not_confused(
     assert engine("kv", "backup", str(tmp_path / "plain"), "--cluster", controller).code == 0
     plain = tmp_path / "plain"
     check_error(6, "with `engine kv restore`", "shards", "restore", plain, "--dir", new)
-    check_error(6, "name a new file", "shards", "backup", backup, "--cluster", store)
+    check_error(6, "exists: name another file", "shards", "backup", backup, "--cluster", store)
     check_error(6, "name a new folder", "shards", "restore", backup, "--dir", store)
     check_error(2, "cannot be created", "shards", "backup", tmp_path / "no/f", "--cluster", store)
     file = tmp_path / "f"

@@ -32,6 +32,7 @@ from engine.shards.group.group_snapshot import encode_group
 from engine.shards.messages import GetTakeovers
 from engine.shards.registry import Registry
 from engine.storage.filesystem import LocalDirectory
+from engine.storage.result_file import ResultFile
 from engine.storage.snapshots import SnapshotStore
 
 SHARDS = 6
@@ -52,7 +53,7 @@ def store(running: CheckedStore, tmp_path: Path) -> Iterator[CheckedStore]:
     running.assign(1, 1, 2, 2, 3, 3)
     running.settle()
     running.write(f"backup of {tmp_path.name}")
-    save(running.location, str(tmp_path / "backup"))
+    save(running.location, ResultFile("FILE", str(tmp_path / "backup")))
     with running:
         yield running
 
@@ -124,7 +125,7 @@ def test_restored_group_has_its_containers(
     key = "{" + keys_of(2, SHARDS, 1)[0].decode() + "}scores"
     with store.connect() as client:
         import_records(client, sample(key, "zset", ttl=3600))
-        save(store.location, str(tmp_path / "later"))
+        save(store.location, ResultFile("FILE", str(tmp_path / "later")))
         stop_cluster(f"{store.location}/shards/2")
         shutil.rmtree(f"{store.location}/shards/2")
         shards.json("restore", str(tmp_path / "later"), "--group", "2")
@@ -202,7 +203,7 @@ def test_swapped_folders_are_not_restored_but_a_wrong_backup_is_corrected(
     second, third = Path(store.location, "shards/2"), Path(store.location, "shards/3")
     wrong, right = str(tmp_path / "backup"), str(tmp_path / "right")
     store.write("newer")
-    save(store.location, right)
+    save(store.location, ResultFile("FILE", right))
     stop_stores(store.location)
     swap()
     ran = shards.run("restore", wrong, "--group", "2", "--group", "3")
@@ -227,7 +228,7 @@ def test_refusals_change_nothing(store: CheckedStore, shards: Commands, tmp_path
     store.write("newer")
     restore(str(tmp_path / "backup"), str(tmp_path / "other"), 1, 1)
     with sharded_store(tmp_path / "other") as other:
-        save(other, str(tmp_path / "foreign"))
+        save(other, ResultFile("FILE", str(tmp_path / "foreign")))
     check(6, "is a backup of another store", "foreign", "--group", "2")
     check(6, "Group 2 of", "foreign", "--group", "2", "--force")
     check(2, "--replicas", "backup", "--replicas", "0")

@@ -331,7 +331,7 @@ def test_names_and_output_cannot_control_the_terminal():
         ("--dir data --max-states 2 -- true", "10 or more"),
         ("--dir data --dir . -- true", "Only one --dir"),
         ("--dir data --ignore x --check true -- true", "only without a check"),
-        ("--dir data --html data/f -- true", "is not the page"),
+        ("--dir data --html data/f -- true", "would replace an input"),
         ("--dir data --evidence data/x -- true", "outside of it"),
         ("--dir data --replay 9 -- touch data/x", "from 1 to 2"),
     ],
