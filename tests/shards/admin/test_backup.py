@@ -167,7 +167,7 @@ def test_backups_of_groups_and_stores_are_not_confused(
     check_error(6, "with `engine kv restore`", "shards", "restore", plain, "--dir", new)
     check_error(6, "exists: name another file", "shards", "backup", backup, "--cluster", store)
     check_error(6, "name a new folder", "shards", "restore", backup, "--dir", store)
-    check_error(2, "cannot be created", "shards", "backup", tmp_path / "no/f", "--cluster", store)
+    check_error(2, "there is no folder", "shards", "backup", tmp_path / "no/f", "--cluster", store)
     file = tmp_path / "f"
     check_error(3, "has no store", "shards", "backup", file, "--cluster", tmp_path)
     check_error(6, "with `engine kv backup`", "shards", "backup", file, "--cluster", controller)
