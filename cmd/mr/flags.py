@@ -66,11 +66,12 @@ def place_arguments(parser: Declarations) -> None:
     """Add the flags that say where a job runs and with how many workers: `--on`, `--conf` and
     `--workers`."""
     help_text = (
-        "where the job runs: inline (this process), local (worker processes), spark (the cluster "
-        "of spark-submit), spark://HOST:PORT (a standalone master) or sc://HOST:PORT (Spark "
-        "Connect); by default local, but a small input (below 16 MB) gets at most one worker"
+        "where the job runs: inline (this process), local (worker processes), spawn (workers that "
+        "are new processes, and not copies of the program), spark (the cluster of spark-submit), "
+        "spark://HOST:PORT (a standalone master) or sc://HOST:PORT (Spark Connect); by default "
+        "local, but a small input (below 16 MB) gets at most one worker"
     )
-    places = _Places(("inline", "local", "spark", "spark://HOST:PORT", "sc://HOST:PORT"))
+    places = _Places(("inline", "local", "spawn", "spark", "spark://HOST:PORT", "sc://HOST:PORT"))
     parser.option("--on", "WHERE", help_text, choices=places, default="")
     help_text = "set a property of the Spark session; repeatable"
     parser.repeatable("--conf", "NAME=VALUE", help_text, type=_name_and_value)

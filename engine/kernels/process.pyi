@@ -1,5 +1,5 @@
 """System calls for managing processes: the process title, the parent-death signal, a heartbeat
-thread, and pidfds (`ext/io/process.pyx`)."""
+thread, pidfds, and a fork beside other threads (`ext/io/process.pyx`)."""
 
 def set_title(title: str) -> None:
     """Set what `ps` shows of this process: its arguments and its short name (15 bytes).
@@ -39,6 +39,13 @@ def start_heartbeat(
 
     `page` is a writable view of uint64 words. The counter advances only while the bit for the
     current phase, `page[phase_index]`, is set in `active_phases`. The thread never takes the GIL.
-    It ends with the process, pauses while the process is stopped, and is not copied by fork. Raises
-    OSError.
+    It is named "heartbeat", ends with the process, pauses while the process is stopped, and is not
+    copied by fork. Raises OSError.
+    """
+
+def fork_when_threads_sleep(timeout_ms: int) -> int:
+    """Fork like `os.fork`, at a moment when no other Python thread computes in compiled code.
+
+    It holds the GIL while it waits. Raises TimeoutError if there is no such moment in time, or
+    another OSError. Linux only.
     """

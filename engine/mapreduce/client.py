@@ -272,10 +272,11 @@ def _validate(request: Request) -> None:
         raise UsageError(f"--skip-bad {request.skip_bad}: give a number below 2^64.")
     if request.record_timeout is not None and not request.record_timeout <= 1e9:
         raise UsageError(f"--record-timeout {request.record_timeout:g}: give at most 1e9 seconds.")
-    if request.on not in ("", "inline", "local") and not request.is_on_spark:
+    if request.on not in ("", "inline", "local", "spawn") and not request.is_on_spark:
         raise UsageError(
-            f"--on {request.on}: runs on inline, local, spark://HOST:PORT or sc://HOST:PORT; for "
-            "any other cluster, start the job's file with spark-submit and --on spark."
+            f"--on {request.on}: runs on inline, local, spawn, spark://HOST:PORT or "
+            "sc://HOST:PORT; for any other cluster, start the job's file with spark-submit and "
+            "--on spark."
         )
     if request.on == "inline" and request.listen is not None:
         raise UsageError("--on inline runs in one process, which workers cannot join.")

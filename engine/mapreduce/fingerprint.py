@@ -3,14 +3,15 @@
 A resumed job must be the same job as before, or its output would be a mixture. So the journal
 records everything on which the output depends. Besides the job's name and options, that is the dict
 `JobPlanned.extra`: engine's release, the rule for words, the names of the inputs, the hash seed,
-and checksums of the job's variables, source files, inputs and splits.
+and checksums of the job's variables, source files, inputs and splits. What the job's code
+reads is in further records (`job_reads`).
 """
 
 from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -26,11 +27,10 @@ from engine.mapreduce.inputs.records.record_formats import EXTRACTED
 from engine.mapreduce.job import shipped_paths
 from engine.mapreduce.loading.job_loader import absolute_job_name
 from engine.mapreduce.manifest import letters_table
-from engine.mapreduce.messages import JobPlanned, RunAccepted
+from engine.mapreduce.messages import JobPlanned, ReadsRecorded, RunAccepted
 from engine.mapreduce.other_releases import RELEASE, own_release
 from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.mapreduce.request import Request
-from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, Any
 from engine.terminal import print_notice
 
@@ -140,7 +140,7 @@ def job_fingerprint(
 def check_fingerprint(app: str, journaled: dict[str, str], now: dict[str, str]) -> None:
     """Raise RefusedError if the job has changed since it wrote the fingerprint `journaled`."""
     ignored = {"inputs", "workers", "splits", "given", "ranges"}  # the planner adds these later
-    ignored |= {"seed", "variables", "sides", EXTRACTION}  # in `compare_work`
+    ignored |= {"seed", "variables", "sides", EXTRACTION}  # in `can_keep_work`
     ignored.add("start_folder")  # a resumed job keeps it
     for name in sorted(journaled.keys() - ignored):
         if journaled[name] != now.get(name):
@@ -153,44 +153,30 @@ def check_fingerprint(app: str, journaled: dict[str, str], now: dict[str, str]) 
 
 # --- the work of a killed job ---------------------------------------------------------------------
 
-HASH_SEED_REASON = "it calls hash, and had another hash seed (PYTHONHASHSEED=0 fixes the seed)"
-HASH_SEED_WARNING = (
-    "the resumed work was done with another hash seed, and so with another order of sets; if the "
-    "job depends on that order, start over, or always set PYTHONHASHSEED=0."
-)
 _NAMES_MAX = 3
 
 
-class Comparison(Record):
-    """Whether the finished work of a killed job can be reused, with warnings about doubtful
-    cases."""
-
-    is_usable: bool
-    warnings: tuple[str, ...] = ()
-
-
-def compare_work(job: Job, records: Sequence[Any], now: dict[str, str]) -> Comparison:
-    """Decide whether a resumed job can reuse the map output that is recorded in its journal.
+def can_keep_work(job: Job, records: Sequence[Any], now: dict[str, str]) -> bool:
+    """Return whether a resumed job can reuse the map output that is recorded in its journal.
 
     It can if it would write the same files again. `records` is the journal, and `now` is the job's
     current fingerprint. If finished work has to be discarded, a notice says why.
     """
     if not records:
-        return Comparison(is_usable=True)
+        return True
     journaled = dict(records[0].extra)
     has_work = any(isinstance(record, RunAccepted) for record in records)
-    has_other_seed = journaled.get("seed") != now.get("seed")
     reason = _reason_to_start_over(job, journaled, now)
-    if has_other_seed and not reason and calls_hash(type(job)):
-        reason = HASH_SEED_REASON
-    if not has_work:
-        return Comparison(is_usable=not (reason or has_other_seed))
-    if reason:
+    if not reason and journaled.get("seed") != now.get("seed"):
+        reason = seed_reason(type(job)) if has_work else "its hash seed has changed"
+    reads = [read for one in records if isinstance(one, ReadsRecorded) for read in one.reads]
+    if not reason and reads:
+        from engine.mapreduce.job_reads import changed_read
+
+        reason = changed_read(reads)
+    if reason and has_work:
         print_notice(f"the job starts over, since {reason}.")
-        return Comparison(is_usable=False)
-    warnings = [HASH_SEED_WARNING] if has_other_seed else []
-    warnings += doubts_about(_variables_of(journaled), _variables_of(now))
-    return Comparison(True, tuple(warnings))
+    return not reason
 
 
 def _reason_to_start_over(job: Job, journaled: dict[str, str], now: dict[str, str]) -> str:
@@ -209,11 +195,15 @@ def _reason_to_start_over(job: Job, journaled: dict[str, str], now: dict[str, st
     return ""
 
 
-def calls_hash(cls: type[Job]) -> bool:
-    """Return whether the user's code in a job calls `hash`."""
+def seed_reason(cls: type[Job]) -> str:
+    """Return why a job's work cannot be continued with another hash seed, or "" if it can."""
     from engine.mapreduce.loading.reachable import Reachable
 
-    return Reachable.from_job(cls).calls_hash
+    reached = Reachable.from_job(cls)
+    if not reached.calls_hash and not reached.may_order_sets:
+        return ""
+    cause = "calls hash" if reached.calls_hash else "may depend on the order of a set"
+    return f"it {cause}, and had another hash seed (PYTHONHASHSEED=0 fixes the seed)"
 
 
 def _variables_of(fingerprint: dict[str, str]) -> dict[str, str]:
@@ -224,34 +214,12 @@ def _variables_of(fingerprint: dict[str, str]) -> dict[str, str]:
 
 def changed_variables(before: Mapping[str, str], now: Mapping[str, str]) -> str:
     """Compare two dicts of digests by variable name, and return a clause such as "LIMIT has
-    changed". Return "" if they agree. Environment variables are ignored."""
-    names = [name for name in _differing(before, now) if not name.startswith("$")]
-    names = [name for name in names if name in before and name in now] or names
-    if not names:
-        return ""
-    return f"{_listed(names)} {'has' if len(names) == 1 else 'have'} changed"
-
-
-def doubts_about(before: Mapping[str, str], now: Mapping[str, str]) -> Iterator[str]:
-    """Yield warnings for a resumed job about variables whose effect on its results is unknown.
-
-    These are variables that could not be compared, and environment variables that have changed.
-    """
-    if unreadable := [name for name, digest in now.items() if digest.startswith("?")]:
-        yield (
-            f"the resumed work is kept, although a change of {_listed(unreadable)} cannot be "
-            "detected; start over if there was one."
-        )
-    # Environment variables often hold values that are meant to change, such as a token.
-    if of_environment := [name for name in _differing(before, now) if name.startswith("$")]:
-        yield (
-            f"the resumed work was done with another value of {_listed(of_environment)}; start "
-            "over if the result depends on it."
-        )
-
-
-def _differing(before: Mapping[str, str], now: Mapping[str, str]) -> list[str]:
-    return [name for name in {**now, **before} if before.get(name) != now.get(name)]
+    changed". Return "" if they are known to agree."""
+    names = [name for name in {**now, **before} if before.get(name) != now.get(name)]
+    if names := [name for name in names if name in before and name in now] or names:
+        return f"{_listed(names)} {'has' if len(names) == 1 else 'have'} changed"
+    unreadable = [name for name, digest in now.items() if digest.startswith("?")]
+    return f"{_listed(unreadable)} cannot be compared, and may have changed" if unreadable else ""
 
 
 def _listed(names: list[str]) -> str:

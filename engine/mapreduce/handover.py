@@ -3,34 +3,37 @@
 A job must give the same results in workers as in the program itself. These ways are tried in order:
 
 1. Workers are forked from the program, and so have all of its state (`loading.program_copy`).
-2. Workers are new processes that are sent the job's variables (`loading.program_state`), and a
-   notice says what they lack. If the job was named on a command line, they only import its file.
+2. Workers are new processes. These lack what a program has set inside libraries, so the caller must
+   ask for them, and they are sent the job's variables (`loading.program_state`). A job that a
+   command has loaded from its file has no such program, and they only import that file.
 3. `NotForWorkers` is raised, and the job runs in the program's own process.
 """
 
 from __future__ import annotations
 
-import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from engine.mapreduce.apps import BUILT_IN
-from engine.mapreduce.request import Request
+from engine.mapreduce.request import NotForWorkers, Request
 from engine.record import Record
-from engine.runtime.system import usable_cores
+from engine.runtime.system import has_pidfd, usable_cores
 from engine.static_typing import TYPE_CHECKING
-from engine.terminal import print_notice
 
 if TYPE_CHECKING:
     from engine.mapreduce.job import Job
     from engine.mapreduce.loading.program_state import ProgramState
+    from engine.mapreduce.loading.reachable import Reachable
     from engine.runtime.workers.supervisor import Supervisor
-    from engine.runtime.workers.zygote import ForkFunction
+    from engine.runtime.workers.threads import MissingThread
+    from engine.runtime.workers.zygote import Fork, ForkFunction
 
 FIXED_SEED = "0"
 """The text that `own_hash_seed` returns in a process with PYTHONHASHSEED=0, such as a worker that
 is started as a new process."""
-_has_explained = False
+_fallbacks: set[object] = set()
+"""The modules whose jobs have run in this process, and may have changed what a new import of them
+would give to the next step of a pipeline."""
 
 
 class Handover(Record):
@@ -47,7 +50,8 @@ class Handover(Record):
     turn. None if the workers are new processes."""
     state: ProgramState | None = None
     """The code and values that are sent to workers which are new processes."""
-    warnings: tuple[str, ...] = ()
+    missing_threads: str = ""
+    """Description of the program's threads that forked workers lack and might wait for."""
     threads: int = 1
     """Number of threads that each local worker may use: the cores divided by the workers."""
     supervisor: Supervisor | None = None
@@ -61,20 +65,25 @@ def own_hash_seed() -> str:
     return f"{hash('seed'):x}" if sys.flags.hash_randomization else FIXED_SEED
 
 
-def needs_fixed_seed(request: Request, *, calls_hash: bool) -> bool:
-    """Return whether local workers must run with PYTHONHASHSEED=0, even if they then cannot be
-    forked from this process.
-
-    That holds for a job named on a command line, where no program has set any state to inherit. It
-    also holds for a job that a script starts with `mapreduce.main`, if its code calls `hash`.
-    Workers of `mapreduce.run` keep the seed of their program instead.
-    """
-    return not request.fork and (request.job is None or calls_hash)
+def expected_hash_seed(request: Request) -> str:
+    """Return the value that `own_hash_seed` will have where the job runs, unless it falls back to
+    this process. A job that a command has loaded gets the same seed in every run."""
+    is_fixed = request.is_on_spark or request.on == "spawn" or _class_of_program(request) is None
+    return FIXED_SEED if is_fixed and request.on != "inline" else own_hash_seed()
 
 
 def keep_here(request: Request) -> Handover:
     """Return the `Handover` for a job that runs in this process, so that nothing has to be sent."""
     return Handover(own_hash_seed(), digest_variables(request))
+
+
+def note_fallback(request: Request) -> None:
+    """Record that a job runs in this process, since it cannot on workers."""
+    _fallbacks.add(_module_of(request))
+
+
+def _module_of(request: Request) -> object:
+    return sys.modules.get(getattr(request.loaded, "__module__", ""))
 
 
 def hand_to_local_workers(request: Request, workers: int) -> Handover:
@@ -86,52 +95,99 @@ def hand_to_local_workers(request: Request, workers: int) -> Handover:
     if request.app in BUILT_IN:
         check_file_systems(request.inputs)
         return Handover(FIXED_SEED, threads=threads)
-    from engine.mapreduce.loading.program_copy import (
-        ProgramCopy,
-        copy_obstacle,
-        flush_files,
-        stateful_variable,
-    )
+    from engine.mapreduce.loading.program_copy import copy_obstacle, flush_files
     from engine.mapreduce.loading.reachable import Reachable
+    from engine.runtime.workers.threads import can_list_threads, missing_threads
 
     cls = request.job or request.loaded
     assert cls is not None
     reached = Reachable.from_job(cls)
     has_other_seed = own_hash_seed() != FIXED_SEED
-    if request.listen is not None and (request.job or has_other_seed):
-        obstacle = "they must agree with workers that join"
-    elif has_other_seed and needs_fixed_seed(request, calls_hash=reached.calls_hash):
-        obstacle = "the job calls hash, which a command must compute alike in every run"
-    else:
-        obstacle = copy_obstacle(reached)
-    if obstacle:
-        check_file_systems(request.inputs)
-        flush_files(reached)  # before workers append to them
-        sent = hand_to_new_processes(request, obstacle)
-        warnings = list(sent.warnings)
-        if workers != 1 and (name := stateful_variable(reached)):
-            warnings.append(
-                f"each worker has its own {name}, and does not see how the others use theirs; if "
-                "the result depends on that, run the job inline."
-            )
-        return sent._replace(warnings=tuple(warnings), threads=threads)
-    copy = ProgramCopy(cls, reached, workers, threads)
-    warnings = list(copy.warnings())
-    if has_other_seed and reached.calls_hash and not os.environ.get("PYTHONHASHSEED", "").isdigit():
-        warnings.append(
-            "the job calls hash, whose result for a text differs in each run of this program; "
-            "use zlib.crc32, or start the program with PYTHONHASHSEED=0."
+    must_agree = request.listen is not None and (request.job or has_other_seed)
+    if request.on == "spawn" or must_agree or expected_hash_seed(request) != own_hash_seed():
+        obstacle = "workers need the hash seed 0"
+    elif not has_pidfd() or not can_list_threads():
+        obstacle = "that needs Linux 5.3"
+    elif not (obstacle := copy_obstacle(reached, missing := missing_threads())):
+        _check_stateless(request, reached, workers)
+        copy = _copy_function(cls, reached, missing, threads)
+        names = " and ".join(list(dict.fromkeys(one.description for one in missing))[:3])
+        return keep_here(request)._replace(copy=copy, missing_threads=names, threads=threads)
+    _check_stateless(request, reached, workers)
+    is_requested = request.on == "spawn" or not request.can_run_inline
+    if request.step[0] > 1 and _module_of(request) in _fallbacks and not _class_of_program(request):
+        raise NotForWorkers("follows a step that has run in this process; correct that step")
+    if not is_requested and _class_of_program(request):
+        raise NotForWorkers.without_copies(obstacle)
+    check_file_systems(request.inputs)
+    flush_files(reached)  # before workers append to them
+    return _send(request, reached)._replace(threads=threads)
+
+
+def hand_to_spark(request: Request, cls: type[Job]) -> Handover:
+    """Collect what Spark's executors need to run the job `cls`. Raises NotForWorkers."""
+    if request.app in BUILT_IN:
+        return Handover(FIXED_SEED)
+    from engine.mapreduce.loading.reachable import Reachable
+
+    reached = Reachable.from_job(cls)
+    _check_stateless(request, reached, 0)
+    return _send(request, reached)
+
+
+def _check_stateless(request: Request, reached: Reachable, workers: int) -> None:
+    """Raise NotForWorkers if the job uses an iterator or the like, of which each worker would use
+    up its own copy. A job that cannot do without workers may use one in its only worker."""
+    from engine.mapreduce.loading.program_copy import stateful_variable
+
+    has_only_worker = not request.can_run_inline and request.listen is None and workers == 1
+    if not has_only_worker and (name := stateful_variable(reached)):
+        raise NotForWorkers(
+            f"uses {name}, which changes with each use; create it in the hook setup if each worker "
+            "can have its own"
         )
-    return keep_here(request)._replace(copy=copy.fork, warnings=tuple(warnings), threads=threads)
 
 
-def hand_to_new_processes(request: Request, reason: str) -> Handover:
-    """Collect the job's code and variables for workers that cannot be forked from this program.
+def _copy_function(
+    cls: type[Job], reached: Reachable, missing: list[MissingThread], threads: int
+) -> ForkFunction:
+    """Return the function that forks the zygote from this program.
 
-    `reason` says why they cannot, and is shown in a notice. Raises NotForWorkers if the job cannot
-    be sent.
+    It is called again if the zygote is killed. By then the program has created its own instance of
+    the job, so it raises NotForWorkers if that has changed a variable.
     """
-    global _has_explained
+    from engine.mapreduce.execution.job_watch import JobWatch
+    from engine.mapreduce.execution.worker_start import use_watch
+    from engine.mapreduce.job import own_members
+    from engine.mapreduce.loading.program_copy import ProgramCopy
+    from engine.runtime.workers.threads import missing_threads
+
+    copy, watch = ProgramCopy(cls, reached, threads), JobWatch(reached)
+    has_constructor, has_forked = "__init__" in dict(own_members(cls)), False
+    if has_constructor:
+        watch.variables.remember()
+
+    def fork(title: str, run: Callable[[], None]) -> Fork:
+        nonlocal has_forked
+
+        def run_with_watch() -> None:
+            use_watch(watch)
+            run()
+
+        if has_forked and has_constructor and (name := watch.variables.changed()):
+            raise NotForWorkers(
+                f"has lost the copy of its program, and its __init__ has changed {name} since; "
+                "move that to the hook setup"
+            )
+        now, has_forked = missing_threads() if has_forked else missing, True
+        return copy.fork(title, run_with_watch, now)
+
+    return fork
+
+
+def _send(request: Request, reached: Reachable) -> Handover:
+    """Collect the job's code and variables for workers that are new processes. Raises NotForWorkers
+    if they cannot be sent."""
     cls = _class_of_program(request)
     if cls is None:
         return Handover(FIXED_SEED)
@@ -139,19 +195,12 @@ def hand_to_new_processes(request: Request, reason: str) -> Handover:
 
     state = capture_state(
         cls,
+        reached,
         is_command=not request.fork,
         on_spark=request.is_on_spark,
         reads_objects=request.has_memory_inputs,
     )
-    if not _has_explained:
-        _has_explained = True
-        print_notice(
-            f"workers are not copies of this program, since {reason}; new processes get the "
-            "job's variables, but settings and data inside libraries stay behind, as does the hash "
-            "seed."
-        )
-    variables = digest_variables(request)
-    return Handover(FIXED_SEED, variables, state=state, warnings=tuple(state.warnings))
+    return Handover(FIXED_SEED, digest_variables(request), state=state)
 
 
 def digest_variables(request: Request, step: type[Job] | None = None) -> dict[str, str] | None:

@@ -31,13 +31,15 @@ def describe_output(
 ) -> dict[str, Any]:
     """Build the manifest of a finished job, except for the list of output files, which is added
     when they are published."""
+    is_last = request.step[0] == request.step[1]  # a resumed pipeline compares the reads of others
+    left_out = ("tasks", "notes", "reads") if is_last else ("tasks", "notes")
     return {
         "engine": __version__,
         "app": app,
         "options": dict(request.options),
         "partitions": request.reducers,
         "letters": letters_table(job),
-        **{name: value for name, value in totals if name not in ("tasks", "notes")},
+        **{name: value for name, value in totals if name not in left_out},
         **({"sorted": True} if job.total_order is True else {}),
         **({"output": form._asdict()} if form != OutputFormat() else {}),
         **({"manifest": request.manifest} if request.manifest else {}),

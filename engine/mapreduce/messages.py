@@ -102,6 +102,8 @@ class Committed(Record):
     partition_bytes: tuple[int, ...] = ()
     """Size of each partition in the file of map output."""
     notes: tuple[InputNote, ...] = ()
+    reads: tuple[tuple[str, str], ...] = ()
+    """What the job's code has read since the worker's last report; see `job_reads`."""
 
 
 @register_message(19)
@@ -123,6 +125,8 @@ class Reduced(Record):
     """Some of the skipped keys, each described in one sentence with its error."""
     job_counters: tuple[tuple[str, int], ...] = ()
     """Sums of `Job.increment` for this partition."""
+    reads: tuple[tuple[str, str], ...] = ()
+    """As in `Committed`."""
 
 
 NO_RUN = -1
@@ -171,6 +175,9 @@ class Failed(Record):
 NOT_CREATED = "not created"
 """Value of `Failed.reason` if a worker could not create the job object. The message's `detail` then
 becomes the `cause` of a `NotForWorkers` error."""
+CHANGED_PROGRAM = "changed program"
+"""Value of `Failed.reason` if the job has changed a variable of its program. The message's `detail`
+then becomes the `cause` of a `ChangesProgram` error."""
 TEARDOWN = "teardown"
 """Value of `Failed.reason` if the job's `teardown` hook has failed."""
 
@@ -243,6 +250,9 @@ class JobConfig(Record):
     start_folder: str = ""
     """A path whose folders are no partitions of the inputs, even if they are named like `day=1`;
     see `inputs.records.partitions.start_folder`."""
+    records_reads: bool = False
+    """True if workers must report what the job's code reads, since its work can be resumed."""
+    has_one_worker: bool = False
 
     @property
     def label(self) -> str:
@@ -524,6 +534,14 @@ class InputsNoted(Record):
     notes: tuple[InputNote, ...]
 
 
+@register_message(75)
+class ReadsRecorded(Record):
+    """Journal record: files and environment variables that the job's code has read; see
+    `job_reads`. It is written before any work that depends on them is accepted."""
+
+    reads: tuple[tuple[str, str], ...]
+
+
 JournalRecord = (
     RunAccepted
     | RunDropped
@@ -535,6 +553,7 @@ JournalRecord = (
     | KeysSkipped
     | JobCounted
     | InputsNoted
+    | ReadsRecorded
 )
 """Any journal record other than the first, which is `JobPlanned`."""
 

@@ -123,8 +123,7 @@ class _PipelineRun:
             index += len(place.loop_steps) or 1
         summary = _combine_summaries(self._summaries)
         self._complete_manifest(summary)
-        warnings = dict.fromkeys((*summary.warnings, *self._records.warnings))
-        return summary._replace(warnings=tuple(warnings))
+        return summary._replace(warnings=tuple(dict.fromkeys(summary.warnings)))
 
     # --- loops ---
 

@@ -16,10 +16,10 @@ from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.apps.text_job import text_option
 from engine.mapreduce.apps.wordcount import check_lemmas_fit, lemmas_of
 from engine.mapreduce.fingerprint import (
+    can_keep_work,
     check_fingerprint,
     check_same_request,
     checksum,
-    compare_work,
     inputs_checksum,
     job_fingerprint,
     stop_words_text,
@@ -41,7 +41,9 @@ from engine.mapreduce.loading.job_loader import (
     absolute_job_name,
     create_job,
     find_job_class,
+    import_reads,
 )
+from engine.mapreduce.loading.step_classes import place_of
 from engine.mapreduce.manifest import describe_output
 from engine.mapreduce.messages import JobConfig, JobPlanned, Publish
 from engine.mapreduce.other_releases import OTHER_RELEASE, own_journal, own_release
@@ -86,9 +88,8 @@ class Plan(Record):
     options: tuple[tuple[str, str], ...]
     """The options that workers get. Besides the user's, there are internal ones for selecting input
     files."""
-    warnings: tuple[str, ...] = ()
-    """Warnings for a resumed job that its earlier work may have been done under other conditions,
-    such as another hash seed."""
+    reads: tuple[tuple[str, str], ...] = ()
+    """What the job's code has read while it was imported and created; see `job_reads`."""
 
     @property
     def output_format(self) -> OutputFormat:
@@ -169,7 +170,15 @@ def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:
         lemmas=lemmas_of(plan.job),
         release=own_release(),
         start_folder=dict(planned.extra).get("start_folder", ""),
+        records_reads=_records_reads(request),
     )
+
+
+def _records_reads(request: Request) -> bool:
+    """Return whether a resume could keep work of the user's code. On Spark, it keeps only the
+    finished steps of a pipeline."""
+    has_work_to_keep = not request.is_on_spark or request.step[0] < request.step[1]
+    return request.can_resume and has_work_to_keep and request.app not in BUILT_IN
 
 
 class PlanReader:
@@ -198,9 +207,9 @@ class PlanReader:
         request, config = draft.request, make_job_config(draft, output)
         if request.on != "inline":
             with suppress(NotForWorkers):  # the workers will report that
-                return sample_ranges(
-                    config, places, request.record_timeout, draft.handover.supervisor
-                )
+                timeout, supervisor = request.record_timeout, draft.handover.supervisor
+                lacks_threads = bool(draft.handover.missing_threads)
+                return sample_ranges(config, places, timeout, supervisor, "", lacks_threads)
         return sample_inline(config, places, draft.job)
 
 
@@ -254,6 +263,7 @@ class _Planner:
         self._fingerprint: dict[str, str] = {}
         """The properties of the job being planned that must be unchanged if it is resumed, such as
         checksums of its code and inputs. Several steps of planning add entries."""
+        self._reads: tuple[tuple[str, str], ...] = ()
         self._class = request.job or request.loaded or find_job_class(self._app)
         if _TWO_PASSES in self._journaled:
             self._selection = self._selection._replace(has_two_passes=True)
@@ -278,8 +288,7 @@ class _Planner:
                 print_notice(f"the job starts over, since {OTHER_RELEASE}.")
             self._output.reset_job()
         splits = self._cut_splits(draft, documents, names)
-        comparison = compare_work(job, self._records, self._fingerprint)
-        if not comparison.is_usable:
+        if not can_keep_work(job, self._records, self._fingerprint):
             return self._start_over()
         if journaled != self._records[:1]:
             encoding = dict(journaled[0].extra)["encoding"]
@@ -293,7 +302,7 @@ class _Planner:
             planned=self._records[0] if self._records else self._first_record(draft, names),
             recovered=RecoveredJob(self._records[1:], resumed=bool(self._records)),
             splits=splits,
-            warnings=comparison.warnings,
+            reads=self._reads,
         )
         if self._workers > 1 and not self._request.is_on_spark:
             return _with_room_for_decoders(plan)
@@ -303,7 +312,18 @@ class _Planner:
         """Create the job and check it. Return it with the options that its workers will get."""
         request, selection = self._request, self._selection._replace(input_count=len(self._inputs))
         options = request.options + selection.options_for_workers()
-        return _create_checked_job(self._class, self._app, options, request), options
+        if not _records_reads(request):
+            return _create_checked_job(self._class, self._app, options, request), options
+        from engine.mapreduce.job_reads import ReadRecorder, constructors_of
+
+        packages = self._class.__module__.split(".")[:1]
+        with ReadRecorder(packages, constructors_of(self._class)) as recorder:
+            job = _create_checked_job(self._class, self._app, options, request)
+        self._reads = recorder.take()
+        # The digests of a program's variables, and those of steps, cover what an import has read.
+        if self._handover.variables is None and place_of(self._class) is None:
+            self._reads += tuple(import_reads.items())
+        return job, options
 
     def _take_fingerprint(self, job: Job) -> None:
         """Collect the properties that must be unchanged if the job is resumed, as far as they are
@@ -413,16 +433,15 @@ def _with_room_for_decoders(plan: Plan) -> Plan:
     return plan._replace(memory=max(MEMORY_BYTES_MIN, plan.memory - plan.memory // 4))
 
 
-def plan_for_this_process(plan: Plan, output: OutputDirectory) -> Plan:
-    """Adapt a plan so that this process runs the job itself, after its workers have failed to
-    create it. Finished work is kept if it is still usable."""
+def plan_for_this_process(plan: Plan, output: OutputDirectory, *, keeps_work: bool) -> Plan:
+    """Adapt a plan so that this process runs the job itself, after it has turned out that workers
+    cannot. With `keeps_work`, their finished work is kept if it is still usable."""
     records = output.read_journal()
     extra = dict(plan.planned.extra)
     if "seed" in extra:
         extra["seed"] = own_hash_seed()
-    comparison = compare_work(plan.job, records, extra)
-    plan = plan._replace(handover=Handover(own_hash_seed()), warnings=comparison.warnings)
-    if comparison.is_usable:
+    plan = plan._replace(handover=Handover(own_hash_seed()))
+    if keeps_work and can_keep_work(plan.job, records, extra):
         return plan._replace(recovered=RecoveredJob(records[1:], resumed=True))
     output.reset_job()
     planned = plan.planned._replace(extra=tuple(extra.items()))
@@ -519,7 +538,8 @@ def _scratch_path(request: Request, output: OutputDirectory, number: int) -> str
 def build_manifest(plan: Plan, publish: Publish) -> dict[str, Any]:
     """Build the manifest of a finished job from its plan and totals, except for the list of output
     files, which is added when they are published."""
-    form = plan.output_format
-    return describe_output(
-        plan.request, plan.planned.app, plan.job, plan.inputs, form, publish.totals
-    )
+    totals = dict(publish.totals)
+    if plan.reads:
+        totals["reads"] = [*totals.get("reads", ()), *plan.reads]
+    app, form = plan.planned.app, plan.output_format
+    return describe_output(plan.request, app, plan.job, plan.inputs, form, totals.items())

@@ -46,6 +46,26 @@ class NotForWorkers(UsageError):
     def __str__(self) -> str:
         return f"The job {self.cause}, or run the job with --on inline."
 
+    @classmethod
+    def without_copies(cls, obstacle: str) -> NotForWorkers:
+        """Return the error for a job whose program cannot be forked, because of `obstacle`."""
+        return cls(
+            f'cannot be forked from its program: {obstacle}; on="spawn" or --on spawn asks for new '
+            "processes all the same, which lack the settings that the program has made in libraries"
+        )
+
+
+class ChangesProgram(NotForWorkers):
+    """Error for a job that changes a variable of its program. What workers have done is wrong."""
+
+    @classmethod
+    def of(cls, name: str) -> ChangesProgram:
+        """Return the error for the variable `name`."""
+        return cls(
+            f"changes {name}, of which each worker would have its own copy; to keep a cache for "
+            "each worker, create it as an attribute of self in the hook setup"
+        )
+
 
 class Request(Record):
     """A job to run. Sizes are in bytes, times in seconds."""
@@ -58,8 +78,8 @@ class Request(Record):
     workers: int | None = None
     reducers: int = 10
     on: str = ""
-    """Where the job runs: "inline", "local", "spark" or the address of a Spark cluster. With "",
-    the size of the inputs decides."""
+    """Where the job runs: "inline", "local", "spawn", "spark" or the address of a Spark cluster.
+    With "", the size of the inputs decides."""
     scratch: str | None = None
     memory: int | None = None
     record_timeout: float | None = None

@@ -9,7 +9,7 @@ from time import monotonic
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.apps import BUILT_IN
-from engine.mapreduce.handover import hand_to_local_workers, hand_to_new_processes
+from engine.mapreduce.handover import hand_to_local_workers, hand_to_spark, note_fallback
 from engine.mapreduce.inputs import chunk_files
 from engine.mapreduce.inputs.document_counts import document_counts, named_documents, skip_warnings
 from engine.mapreduce.inputs.file_types import SKIPPABLE, resume_advice
@@ -17,10 +17,17 @@ from engine.mapreduce.inputs.input_warnings import check_inputs
 from engine.mapreduce.job import hooks_of, is_join, is_map_only
 from engine.mapreduce.loading.job_loader import find_job_class, is_native
 from engine.mapreduce.loading.step_classes import place_of
-from engine.mapreduce.messages import INPUT_ERRORS
+from engine.mapreduce.messages import INPUT_ERRORS, ReadsRecorded
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan, make_job_config, make_plan, plan_for_this_process
-from engine.mapreduce.request import ATTEMPT_OUTCOMES, MEMORY_BYTES, NotForWorkers, Request, Summary
+from engine.mapreduce.request import (
+    ATTEMPT_OUTCOMES,
+    MEMORY_BYTES,
+    ChangesProgram,
+    NotForWorkers,
+    Request,
+    Summary,
+)
 from engine.mapreduce.transports import Transport, start_with_socket_pairs, start_with_zeromq
 from engine.runtime.system import own_peak_memory, usable_cores
 from engine.sansio import SECOND
@@ -83,8 +90,10 @@ def run_inline(request: Request, output: OutputDirectory, resume: bool, start: f
 def _run_plan_inline(plan: Plan, output: OutputDirectory, start: float) -> Summary:
     from engine.mapreduce.environments.inline_environment import InlineEnvironment
 
-    with _open_journal(plan, output) as journal:
-        environment = InlineEnvironment(plan, journal, output)
+    with (
+        _open_journal(plan, output) as journal,
+        closing(InlineEnvironment(plan, journal, output)) as environment,
+    ):
         result = _run_scheduler(environment, workers=1, lease=NO_LEASE)
     if plan.request.job is None and plan.request.app not in BUILT_IN:
         from engine.mapreduce.loading.program_copy import flush_files
@@ -120,13 +129,15 @@ def _run_on_workers(
 ) -> Summary:
     """Run a job on local workers. If it cannot be passed to them, run it in this process
     instead."""
-    try:
-        handover = hand_to_local_workers(request, workers)
-    except NotForWorkers as error:
-        _allow_inline(request, error)
-        return run_inline(request._replace(on="inline"), output, resume, start)
     with ExitStack() as processes:
-        supervisor, make_environment = transport(processes, request, output, handover, workers)
+        make_environment = None
+        try:
+            handover = hand_to_local_workers(request, workers)
+            supervisor, make_environment = transport(processes, request, output, handover, workers)
+        except NotForWorkers as error:
+            _allow_inline(request, error)
+        if make_environment is None:
+            return run_inline(request._replace(on="inline"), output, resume, start)
         plan = make_plan(request, output, resume, workers, handover._replace(supervisor=supervisor))
         with _open_journal(plan, output) as journal:
             try:
@@ -134,11 +145,13 @@ def _run_on_workers(
                     result = _run_scheduler(environment, workers, int(LEASE_SECONDS * SECOND))
             except NotForWorkers as error:
                 _allow_inline(request, error)
+                keeps_work = not isinstance(error, ChangesProgram)
             else:
                 return _summary(environment, result, start, workers)
             processes.close()
             journal.close()
-            return _run_plan_inline(plan_for_this_process(plan, output), output, start)
+            plan = plan_for_this_process(plan, output, keeps_work=keeps_work)
+            return _run_plan_inline(plan, output, start)
 
 
 def _allow_inline(request: Request, error: NotForWorkers) -> None:
@@ -146,6 +159,7 @@ def _allow_inline(request: Request, error: NotForWorkers) -> None:
     needs workers, for example for `--record-timeout`."""
     if not request.can_run_inline:
         raise error
+    note_fallback(request)
     print_notice(f"the job runs on one core, in this process, since it {error.cause}.")
 
 
@@ -168,7 +182,7 @@ def run_spark(
     if request.listen is not None:
         raise UsageError("On Spark the executors are the workers, so others cannot join.")
     cls = request.job or request.loaded or find_job_class(request.app)
-    handover = hand_to_new_processes(request, "they run on Spark")
+    handover = hand_to_spark(request, cls)
     # The default of a local job depends on the memory of this computer.
     request = request._replace(loaded=cls, memory=request.memory or MEMORY_BYTES)
     archive = JobArchive(cls, handover.state)
@@ -194,7 +208,7 @@ def _open_journal(plan: Plan, output: OutputDirectory) -> Iterator[Journal]:
     path = output.journal_path
     journal = Journal.open(path)[0] if os.path.exists(path) else Journal.create(path)
     if not plan.recovered.resumed:
-        journal.append([plan.planned])
+        journal.append([plan.planned, ReadsRecorded(plan.reads)] if plan.reads else [plan.planned])
         journal.sync()
         output.sync_path()
     output.has_plan = True
@@ -217,6 +231,7 @@ def _run_scheduler(environment: JobEnvironment, workers: int, lease: int) -> Job
     request, planned = plan.request, plan.planned
     timeout = request.record_timeout
     job_config = make_job_config(plan, environment.output)
+    job_config = job_config._replace(has_one_worker=workers == 1 and request.listen is None)
     scheduler_config = SchedulerConfig(
         plan.splits,
         planned.partitions,
@@ -264,7 +279,6 @@ def _summary_of(
     warnings = tuple(plan.inputs.warnings())
     input_notes = (*plan.inputs.notes, *result.notes)
     warnings += tuple(skip_warnings(input_notes))
-    warnings += plan.handover.warnings + plan.warnings
     job_counters = result.job_counters
     if is_join(type(plan.job)):
         from engine.mapreduce.join import join_counters

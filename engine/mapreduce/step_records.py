@@ -8,6 +8,8 @@ knows which finished steps it can reuse.
     .steps/N.program     JSON of the hash seed and the digests of the variables of that job
     .steps/failed        exists if the pipeline has ended with an error
 
+What a finished step has read (`job_reads`) is in its manifest.
+
 Each execution of a step is a job with its own number N. Its digest includes the record of the job
 before it, so running one job again invalidates all later ones.
 """
@@ -22,19 +24,14 @@ from itertools import count
 from typing import Any
 
 from engine.errors import RefusedError
-from engine.mapreduce.fingerprint import (
-    HASH_SEED_REASON,
-    HASH_SEED_WARNING,
-    calls_hash,
-    changed_variables,
-    doubts_about,
-)
-from engine.mapreduce.handover import FIXED_SEED, digest_variables, needs_fixed_seed, own_hash_seed
+from engine.mapreduce.fingerprint import changed_variables, seed_reason
+from engine.mapreduce.handover import digest_variables, expected_hash_seed
 from engine.mapreduce.inputs.input_files import STDIN
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.remote.url_names import is_http
 from engine.mapreduce.inputs.spooling import check_stdin_has_data
 from engine.mapreduce.job import Job, Pipeline
+from engine.mapreduce.job_reads import changed_read
 from engine.mapreduce.loading.job_loader import absolute_job_name
 from engine.mapreduce.loading.job_sources import source_checksums
 from engine.mapreduce.loading.step_digest import step_digest
@@ -68,9 +65,6 @@ class StepRecords:
         self.reason = ""
         """Why `begin` has discarded a finished step, as a clause such as "LIMIT has changed"; "" if
         that is unknown."""
-        self.warnings: list[str] = []
-        """Warnings about reused steps that ran under other conditions, such as another hash
-        seed."""
         sources = source_checksums(sys.modules[pipeline.__module__])
         self._sources = _digest(sources, sorted(request.options))
         self._chain: dict[int, object] = {0: (request.reducers, request.encoding)}
@@ -115,8 +109,9 @@ class StepRecords:
         is_valid = record[:1] == [digest] and (is_finished or record[2:] == [self._sources])
         if manifest and not is_own_output(manifest):
             is_valid, self.reason = False, OTHER_RELEASE
-        elif record and is_finished:
-            is_valid = self._compare_program(number, step, has_same_digest=is_valid)
+        elif record and manifest is not None:
+            self.reason = self._change_since(number, step, manifest, has_same_digest=is_valid)
+            is_valid = is_valid and not self.reason
         if not is_valid:
             if manifest and self._may_have_read_stdin(manifest):
                 check_stdin_has_data()  # the step's output may be all that is left of the data
@@ -124,36 +119,23 @@ class StepRecords:
             record = [digest, os.urandom(8).hex().encode(), self._sources]
             self._folder.write(name, b" ".join(record))
         if self._request.can_resume and not (is_valid and is_finished):
-            program = json.dumps([self._hash_seed(step), self._variables[step]])
+            program = json.dumps([expected_hash_seed(self._request), self._variables[step]])
             self._folder.write(f"{number}.program", program.encode())
         self._chain[number] = record
         return is_valid
 
-    def _compare_program(self, number: int, step: int, *, has_same_digest: bool) -> bool:
-        """Return whether a finished step can be reused with the program's current variables and
-        hash seed.
-
-        If not, set `reason`. If it can but there is a doubt, add to `warnings`.
-        """
+    def _change_since(
+        self, number: int, step: int, manifest: dict[str, Any], *, has_same_digest: bool
+    ) -> str:
+        """Return what has changed since a step finished, among the program's variables, the hash
+        seed and what the step has read; "" if none of these has."""
         seed, variables = json.loads(self._folder.read(f"{number}.program"))
-        if not has_same_digest:
-            self.reason = changed_variables(variables, self._variables[step])
-            return False
-        if seed != self._hash_seed(step):
-            if calls_hash(self._steps[step]):
-                self.reason = HASH_SEED_REASON
-                return False
-            self.warnings.append(HASH_SEED_WARNING)
-        self.warnings += doubts_about(variables, self._variables[step])
-        return True
-
-    def _hash_seed(self, step: int) -> str:
-        """Return the hash seed that the workers of a step are expected to have; see `handover`."""
-        request, seed = self._request, own_hash_seed()
-        if request.is_on_spark or seed == FIXED_SEED:
-            return FIXED_SEED
-        is_fixed = needs_fixed_seed(request, calls_hash=calls_hash(self._steps[step]))
-        return FIXED_SEED if is_fixed and request.on != "inline" else seed
+        reason = changed_variables(variables, self._variables[step])
+        if reason or not has_same_digest:
+            return reason
+        if seed != expected_hash_seed(self._request):
+            reason = seed_reason(self._steps[step])
+        return reason or changed_read(manifest.get("reads", ()))
 
     def discard(self, number: int) -> None:
         """Delete the record of the pipeline's job `number`, and then its output, so that it runs

@@ -18,10 +18,12 @@ class SupervisedFork:
     prints a traceback and exits with code 1.
 
     It ignores Ctrl-C, has none of the parent's signal handlers, and is killed when the thread that
-    created it ends. It inherits all descriptors.
+    created it ends. It inherits all descriptors. `fork` replaces `os.fork`.
     """
 
-    def __init__(self, title: str, run: Callable[[], None]) -> None:
+    def __init__(
+        self, title: str, run: Callable[[], None], fork: Callable[[], int] | None = None
+    ) -> None:
         flush_streams()  # or the child would write buffered output a second time
         parent = os.getpid()
         # The parent's handlers must not run in the child.
@@ -29,7 +31,7 @@ class SupervisedFork:
         try:
             with warnings.catch_warnings():
                 warnings.simplefilter("ignore", DeprecationWarning)  # threads of C libraries
-                self.pid = os.fork()
+                self.pid = (fork or os.fork)()
             if not self.pid:
                 run_and_exit(lambda: become_child(title, parent, None), run)
         finally:

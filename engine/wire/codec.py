@@ -80,7 +80,7 @@ __all__ = [
 KINDS = {
     # package: (kinds in use, free kinds)
     "engine.wire": ("1-7", "8-15"),
-    "engine.mapreduce": ("16-22 32-38 64-74", "23-31 39-63 75"),
+    "engine.mapreduce": ("16-22 32-38 64-75", "23-31 39-63"),
     "engine.labs.locks": ("80-85", "86-95"),
     "engine.labs.views": ("96-98", "99-111"),
     "engine.labs.primary_backup": ("112-117", "118-127"),

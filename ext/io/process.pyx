@@ -1,5 +1,5 @@
-"""System calls for a process: its title in `ps`, a signal when the parent dies, pidfds, and a
-heartbeat in shared memory."""
+"""System calls for a process: its title in `ps`, a signal when the parent dies, pidfds, a
+heartbeat in shared memory, and a fork beside other threads."""
 
 from cpython.exc cimport PyErr_SetFromErrno
 from cpython.ref cimport Py_INCREF
@@ -48,8 +48,10 @@ cdef extern from *:
     static int die_with_parent(int number) { return 0; }
     #endif
 
+    #include <fcntl.h>
     #include <pthread.h>
     #include <signal.h>
+    #include <stdio.h>
     #include <stdlib.h>
     #include <time.h>
     #include <unistd.h>
@@ -112,6 +114,7 @@ cdef extern from *:
     static void *beat_for_ever(void *argument)
     {
         heart *self = argument;
+        name_thread("heartbeat");
         for (;;) {
             if (*self->phase < 64 && (self->phases >> *self->phase & 1))
                 *self->alive = *self->alive + 1;
@@ -132,6 +135,53 @@ cdef extern from *:
         self->pause.tv_nsec = ms % 1000 * 1000000L;
         return start_thread(beat_for_ever, self);
     }
+
+    static int is_running(int thread)
+    {
+        char text[128], *name_end;
+        ssize_t size;
+        int file;
+        snprintf(text, sizeof text, "/proc/self/task/%d/stat", thread);
+        if ((file = open(text, O_RDONLY | O_CLOEXEC)) < 0)
+            return 0;
+        size = read(file, text, sizeof text - 1);
+        close(file);
+        text[size < 0 ? 0 : size] = 0;
+        name_end = strrchr(text, ')');
+        return name_end && (name_end[2] == 'R' || name_end[2] == 'D');
+    }
+
+    /* While we hold the GIL, a thread that leaves compiled code cannot enter it again. Each must be
+       seen asleep several times, since it may also sleep briefly inside that code. */
+    static int wait_for_sleep(int ms)
+    {
+        struct timespec pause = {0, 1000000L};
+        PyThreadState *own = PyThreadState_Get(), *other;
+        for (int round = 0; round < 3; round++) {
+            other = PyInterpreterState_ThreadHead(PyInterpreterState_Get());
+            for (; other; other = PyThreadState_Next(other))
+                while (other != own && is_running((int)other->native_thread_id)) {
+                    if (ms-- <= 0)
+                        return 0;
+                    nanosleep(&pause, NULL);
+                }
+        }
+        return 1;
+    }
+
+    static int fork_after_wait(int ms)
+    {
+        int pid = -1, error = ETIMEDOUT;
+        PyOS_BeforeFork();
+        if (wait_for_sleep(ms))
+            pid = fork(), error = errno;
+        if (pid)
+            PyOS_AfterFork_Parent();
+        else
+            PyOS_AfterFork_Child();
+        errno = error;
+        return pid;
+    }
     """
     ctypedef unsigned long uintptr_t
     void rewrite(uintptr_t start, uintptr_t end, const char *title, size_t length) nogil
@@ -141,6 +191,7 @@ cdef extern from *:
     int open_pidfd(int pid) nogil
     int signal_pidfd(int fd, int number) nogil
     int start_heart(uint64_t *page, int alive, int phase, uint64_t phases, int ms) nogil
+    int fork_after_wait(int ms)
 
 
 # Fields of /proc/self/stat, counted from the one after the command's closing parenthesis.
@@ -207,3 +258,10 @@ def start_heartbeat(
     error = start_heart(&words[0], counter, phase_index, active_phases, interval_ms)
     if error:
         raise OSError(error, "no thread for the heartbeat")
+
+
+def fork_when_threads_sleep(int timeout_ms):
+    cdef int pid = fork_after_wait(timeout_ms)
+    if pid < 0:
+        PyErr_SetFromErrno(OSError)
+    return pid

@@ -170,11 +170,11 @@ def test_killed_worker_is_replaced() -> None:
     write_job('Path("once").exists() or Path("once").touch() or os.kill(os.getpid(), 9)')
     engine(RUN_JOB)
     assert output() == COUNTS
-    Path("once").unlink()
     code, printed, notices = execute([sys.executable, "job.py"])
     assert (code, printed) == (0, f"{COUNTS}\n")
     [notice] = notices.splitlines()
-    assert "workers are not copies of this program, since that needs Linux" in notice
+    assert "on one core" in notice
+    assert 'that needs Linux 5.3; on="spawn" or --on spawn asks for new processes' in notice
 
 
 def test_workers_end_with_a_killed_coordinator_and_the_job_resumes() -> None:

@@ -7,14 +7,6 @@ from mapreduce.remote_jobs import job_process
 from mapreduce.web_servers import ScriptedServer, serving
 from support import import_or_skip
 
-from engine.mapreduce import handover
-
-
-@pytest.fixture(autouse=True)
-def notice_is_printed_already():
-    """A process says only once that its workers are no copies. No test here is the first."""
-    handover._has_explained = True
-
 
 @pytest.fixture(autouse=True)
 def in_tmp_path(tmp_path, monkeypatch):

@@ -113,7 +113,7 @@ class CoordinatorEnvironment(JobEnvironment):
             self._exited = self.supervisor.events()
             self._update_polled_fds(self.supervisor)
         for event in self.listener.poll(frames, size):
-            events.append(self._check_created(event))
+            events.append(self._check_runnable(event))
         events += self._progress_events(bool(self._exited))
         return events + self._exited
 

@@ -92,7 +92,7 @@ class ForkedEnvironment(JobEnvironment):
             received = process.channel.receive()
             self._streams.relay()
             for message in map(from_packet, received):
-                self._events.append(self._check_created(Received(process.link, message)))
+                self._events.append(self._check_runnable(Received(process.link, message)))
             if due or ended or received:
                 self._sample(process)
             if ended:

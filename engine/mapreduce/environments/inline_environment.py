@@ -18,7 +18,11 @@ from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan
 from engine.mapreduce.request import probed
 from engine.sansio import Event, Link, Nanos, ProgressChanged, Received, Send
+from engine.static_typing import TYPE_CHECKING
 from engine.storage.journal import Journal
+
+if TYPE_CHECKING:
+    from engine.mapreduce.execution.job_watch import JobWatch
 
 
 class InlineEnvironment(JobEnvironment):
@@ -30,6 +34,7 @@ class InlineEnvironment(JobEnvironment):
         self._inbox: deque[tuple[Link, object]] = deque()
         self._task_runner: TaskRunner | None = None
         self._link = Link("worker", 0)
+        self._watch: JobWatch | None = None
 
     def poll(self, frames: int, size: int) -> list[Event]:
         """Return the pending events. If there are none, first run the next task in this process,
@@ -45,6 +50,13 @@ class InlineEnvironment(JobEnvironment):
             executor = probed(make_executor, "start", message.label)(
                 message, self.page, self.plan.job
             )
+            if message.records_reads and self._watch is None:
+                from engine.mapreduce.execution.job_watch import JobWatch
+                from engine.mapreduce.loading.reachable import Reachable
+
+                self._watch = JobWatch(Reachable.from_job(type(self.plan.job)))
+                self._watch.start(message)
+            executor.watch = self._watch
             attach_any_probe(executor)
             self._task_runner = TaskRunner(executor, self._on_report)
         elif isinstance(message, messages.Stop):
@@ -84,3 +96,8 @@ class InlineEnvironment(JobEnvironment):
     def wait(self, deadline: Nanos | None) -> None:
         """Sync the journal and return, since `poll` does the work."""
         self._sync_journal()
+
+    def close(self) -> None:
+        """Stop watching the job's code."""
+        if self._watch is not None:
+            self._watch.stop()

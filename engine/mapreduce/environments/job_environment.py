@@ -14,10 +14,10 @@ from collections.abc import Sequence
 from time import monotonic, monotonic_ns
 
 from engine.errors import JobFailed
-from engine.mapreduce import messages
+from engine.mapreduce import messages, progress
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan, build_manifest
-from engine.mapreduce.request import NotForWorkers
+from engine.mapreduce.request import ChangesProgram, NotForWorkers
 from engine.mapreduce.scheduling.scheduler_types import Urgency
 from engine.sansio import (
     Environment,
@@ -50,6 +50,7 @@ SYNC_INTERVAL_NS = 500_000_000
 """Minimum interval between two syncs of the journal. It does not apply to records that must be on
 disk before further tasks can start."""
 _OUTPUT_RECORDS = (messages.OutputAccepted, messages.KeysSkipped, messages.JobCounted)
+_NOT_FOR_WORKERS = {messages.NOT_CREATED: NotForWorkers, messages.CHANGED_PROGRAM: ChangesProgram}
 
 
 class JobEnvironment(Environment):
@@ -96,19 +97,19 @@ class JobEnvironment(Environment):
             self._synced_ticket = self._ticket
             self._events.append(Synced(self._ticket))
 
-    def _check_created(self, event: Event) -> Event:
+    def _check_runnable(self, event: Event) -> Event:
         """Return the event unchanged, unless it says that a worker could not load or construct the
-        user's `Job`.
+        user's `Job`, or that the job has changed a variable of its program.
 
         In that case, raise NotForWorkers, so that the job can run in this process. But with
         `--listen`, return the event as an ordinary failure of the job's code.
         """
         if not isinstance(event, Received) or not isinstance(event.message, messages.Failed):
             return event
-        if event.message.reason != messages.NOT_CREATED:
+        if (error := _NOT_FOR_WORKERS.get(event.message.reason)) is None:
             return event
         if self.plan.request.listen is None:
-            raise NotForWorkers(event.message.detail)
+            raise error(event.message.detail)
         return event._replace(message=event.message._replace(reason="user", detail=""))
 
     def _take_events(self) -> list[Event]:
@@ -234,12 +235,28 @@ def run_to_end(scheduler: Scheduler, environment: JobEnvironment) -> JobResult:
 
 
 def _run(server: Server, scheduler: Scheduler, environment: JobEnvironment) -> JobResult:
+    stalls, missing = None, environment.plan.handover.missing_threads
+    if missing:
+        from engine.runtime.workers.stalls import StallWatch
+
+        stalls = StallWatch()
     while scheduler.outcome is None:
         wake_at = server.run_once()
         if scheduler.outcome is None:
+            if stalls is not None and stalls.has_stalled(_busy_workers(scheduler)):
+                raise NotForWorkers(
+                    f"has stalled in a copy of its program, which lacks {missing}; start what it "
+                    "needs in the hook setup, and not before the job"
+                )
             environment.urgency = scheduler.urgency()
             environment.wait(wake_at)
     return scheduler.outcome
+
+
+def _busy_workers(scheduler: Scheduler) -> dict[int, object]:
+    """Return the progress of each of the coordinator's own workers that has work, by its pid."""
+    workers = (one for one in scheduler.pool.usable() if one.busy or one.owes_teardown)
+    return {one.pid: one.position[: progress.HEARTBEAT] for one in workers if one.supervised}
 
 
 class _ObservedServer(Server):

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from time import monotonic_ns
+from types import MethodType
 
 from engine.errors import JobFailed
 from engine.mapreduce import progress
@@ -42,9 +43,12 @@ from engine.mapreduce.messages import (
 )
 from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.runtime.termination import flush_streams
-from engine.static_typing import Any, NoReturn
+from engine.static_typing import TYPE_CHECKING, Any, NoReturn
 from engine.storage.files import is_disk_full, unlink_if_exists
 from engine.storage.sorted_runs import RunWriter, SegmentRange
+
+if TYPE_CHECKING:
+    from engine.mapreduce.execution.job_watch import JobWatch
 
 COMMIT_COST_FACTOR = 30
 """A worker writes its map output to disk (commits it) once mapping has taken this many times as
@@ -108,6 +112,8 @@ class Executor:
         # Drop the increments of the job's `__init__`, which runs once in each worker.
         self._job_counters.clear()
         self.shuffle_reader = ShuffleReader(config)
+        self.watch: JobWatch | None = None
+        """The watch over a user's job, which the executor tells about each task."""
         self._pid = os.getpid()
         self._writer: RunWriter | None = None
         self._attempts: list[int] = []
@@ -145,6 +151,8 @@ class Executor:
         """Map the task's split into the worker's in-memory table, and return the report for the
         coordinator. Raises AttemptFailed if the split cannot be read or mapped."""
         self.set_up()
+        if self.watch is not None:
+            self.watch.begin_task(task.task)
         started_at = monotonic_ns()
         self._update_progress(task.attempt, _reading_phase(task), task.task)
         with self._wrap_errors(task.path):
@@ -153,6 +161,8 @@ class Executor:
             self._attempts.append(task.attempt)
             with self._exit_forked_copies():
                 report = self._read_split(task)
+        if self.watch is not None:
+            self.watch.after_split()
         self._last_task = task.task
         self._input_bytes += report.input_bytes
         self._uncommitted_ns += monotonic_ns() - started_at
@@ -195,7 +205,9 @@ class Executor:
         if not self._attempts:
             return False
         keys = self.keys + self._keys_written
-        cost_ns = max(COMMIT_COST_MIN_NS, keys * self.key_cost_ns)
+        cost_ns = max(
+            COMMIT_COST_MIN_NS, keys * self.key_cost_ns, self.watch.cost_ns if self.watch else 0
+        )
         return self._uncommitted_ns > min(COMMIT_COST_FACTOR * cost_ns, UNCOMMITTED_NS_MAX)
 
     def commit(self) -> Committed | None:
@@ -212,6 +224,7 @@ class Executor:
         with self._wrap_errors(self.config.scratch):
             self._finish_map()
             self._spill()
+            reads = self.watch.before_report() if self.watch else ()
             assert self._writer is not None
             info = self._writer.close()
         if keys > 1000:  # with fewer keys, most of the time is that of the file system
@@ -219,7 +232,7 @@ class Executor:
         report, run = self._report, (tuple(self._attempts), info.path, info.size, info.digest)
         counters = (self._bytes, self._records, report.skipped, self._input_bytes)
         own, sizes = tuple(self._job_counters.items()), self._writer.partition_bytes()
-        done = Committed(*run, counters, tuple(report.samples), own, sizes, report.notes())
+        done = Committed(*run, counters, tuple(report.samples), own, sizes, report.notes(), reads)
         self._reset()
         self._update_progress(done.attempts[-1], progress.IDLE, 0)
         return done
@@ -267,6 +280,8 @@ class Executor:
         """Merge one partition from all files of map output, and reduce it to a new output file.
         Raises AttemptFailed, for example if one of those files is damaged."""
         self.set_up()
+        if self.watch is not None:
+            self.watch.begin_task(-1 - task.partition)
         self._update_progress(task.attempt, progress.REDUCING, task.partition)
         name = f"part-{task.partition}-{task.attempt}-{os.getpid()}"
         path = os.path.join(self.config.parts_path, name)
@@ -284,7 +299,11 @@ class Executor:
                 # No key is in progress from here on, so --record-timeout does not apply.
                 self._update_progress(task.attempt, progress.REDUCING, task.partition)
                 size, digest = self._convert(path) or (size, digest)
-            own = tuple(self._job_counters.items())
+            own, has_run_job = (
+                tuple(self._job_counters.items()),
+                type(self.job.reduce) is MethodType,
+            )
+            reads = self.watch.before_report(has_run_job=has_run_job) if self.watch else ()
         except BaseException:
             unlink_if_exists(path)
             raise
@@ -292,7 +311,7 @@ class Executor:
             self._job_counters.clear()
             self._job_counters.update(uncommitted)
         self._update_progress(task.attempt, progress.IDLE, task.partition)
-        return Reduced(task.attempt, path, size, digest, keys, total, job_counters=own)
+        return Reduced(task.attempt, path, size, digest, keys, total, job_counters=own, reads=reads)
 
     def _write_part(self, segments: list[SegmentRange], path: str, task: Reduce) -> MergedPart:
         # The file becomes an output, so the umask decides its mode; its directory is private.

@@ -54,7 +54,7 @@ def run_tasks(channel: int, page_file: int, node: int, threads: int) -> None:
         config = receive()
         if not isinstance(config, messages.JobConfig):
             return
-        started = start_worker(config, page[: progress.PAGE_WORDS], node, threads)
+        started = start_worker(config, page[: progress.PAGE_WORDS], threads)
         if isinstance(started, messages.Failed):
             send(started)
         else:

@@ -18,7 +18,6 @@ from engine.mapreduce.job import (
     job_counters,
     restore_counters,
 )
-from engine.mapreduce.loading import random_states
 from engine.mapreduce.loading.job_errors import JOB_EXCEPTIONS, explain_error, user_traceback
 from engine.mapreduce.messages import TEARDOWN
 from engine.static_typing import Any
@@ -60,7 +59,6 @@ class HookRunner:
             self._failure = error
             raise
         restore_counters(self._job, counters)
-        random_states.diverge()
         self._is_set_up = True
 
     def tear_down(self) -> None:

@@ -103,6 +103,8 @@ class PythonExecutor(Executor):
         """Call the job's `teardown`; see `Executor.tear_down`."""
         with self._exit_forked_copies():
             self._hooks.tear_down()
+        if self.watch is not None:
+            self.watch.after_teardown()
 
     def abandon(self) -> None:
         """Discard the map output of all splits since the last `commit`. If a split is in progress,

@@ -7,6 +7,7 @@ record may crash or hang.
 
 from __future__ import annotations
 
+import math
 import os
 import select
 import socket
@@ -14,12 +15,13 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import redirect_stderr, redirect_stdout, suppress
+from functools import cache
 from itertools import groupby, islice, pairwise
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
-from engine.errors import EngineError, JobFailed
+from engine.errors import EngineError, JobFailed, UsageError
 from engine.kernels.shuffle import encode_key
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.execution.hook_runner import HookRunner
@@ -42,6 +44,7 @@ from engine.record import Record
 from engine.runtime.interpreter import import_name
 from engine.runtime.packets import receive_packet, send_packet
 from engine.runtime.workers.fresh_process import FreshProcess
+from engine.runtime.workers.stalls import INTERVAL_SECONDS, StallWatch
 from engine.runtime.workers.supervisor import Supervisor
 from engine.wire.codec import decode, encode
 
@@ -89,20 +92,21 @@ def sample_ranges(
     timeout: float | None,
     supervisor: Supervisor | None = None,
     folder: str = "",
+    lacks_threads: bool = False,
 ) -> tuple[bytes, ...]:
     """Sample the job's keys in a child process, and return the encoded key at which each partition
     after the first begins. There are none if the sample is empty.
 
     `timeout`, the job's record timeout, limits the time for each sampled position. `supervisor` is
     the one that starts the job's workers. `folder` is the job's unpacked archive on Spark. Raises
-    NotForWorkers.
+    NotForWorkers, also if the process waits for a thread that it lacks.
     """
     total = sum(len(some.numbers) for some in places)
     sample: Sample = []
     kills = done = 0
     while done < total:
         found, killed = _sample_in_child(
-            (encode(config), places, done, folder), total - done, timeout, supervisor
+            (encode(config), places, done, folder), total - done, timeout, supervisor, lacks_threads
         )
         if found is None:
             return ()  # the workers will report why the job does not start
@@ -122,13 +126,29 @@ def sample_inline(config: JobConfig, places: list[Places], job: Job) -> tuple[by
     first begins.
 
     A second instance of the job is used, so that sampling does not change the state of `job`.
+    Raises UsageError if it has changed a variable of the program.
     """
+    from engine.mapreduce.execution.program_variables import ProgramVariables
+    from engine.mapreduce.loading.program_copy import stateful_variable
+    from engine.mapreduce.loading.reachable import Reachable
+
     sample: Sample = []
+    reached = Reachable.from_job(type(job))
+    variables = ProgramVariables(reached)
+
+    def check(name: str) -> None:
+        if name:
+            raise UsageError(
+                f"{type(job).__name__} changes {name}, which sampling for total_order would spoil "
+                "in this process; create it in the hook setup, or give --reducers 1."
+            )
+
+    check(stateful_variable(reached, mocks=False))
     with open(os.devnull, "w") as null, redirect_stdout(null), redirect_stderr(null):
         other = probed(create_job, "load")(type(job), config.app, config.options)
-        sampler = _Sampler(other, config, places)
+        sampler = _Sampler(other, config, places, cache(variables.remember))
         try:
-            sampler.sample(0, sample.extend)
+            sampler.sample(0, sample.extend, lambda: check(variables.changed()))
         except AttemptFailed:
             return ()
     return _quantiles(sorted(sample), config.partitions)
@@ -188,12 +208,15 @@ class _Sampler:
         total = sum(len(some.numbers) for some in places)
         self._limit = -(-RECORDS_PER_PARTITION * config.partitions // max(total, 1))
 
-    def sample(self, done: int, send: Callable[[Sample], None]) -> None:
+    def sample(
+        self, done: int, send: Callable[[Sample], None], finish: Callable[[], None] = lambda: None
+    ) -> None:
         """Sample the keys at each chosen position in the inputs, and pass each position's sample to
         `send`.
 
         The first `done` positions are skipped, since an earlier process has handled them. The job's
-        `setup` and `teardown` run before and after. Raises AttemptFailed.
+        `setup` and `teardown` run before and after, and `finish` just before `teardown`. Raises
+        AttemptFailed.
         """
         sample_places = self._sample_places
         if os.environ.get(PROBE_VARIABLE):
@@ -203,6 +226,7 @@ class _Sampler:
         probed(self._hooks.set_up, "start", self._config.label)()
         self._beat()
         sample_places(done, send)
+        finish()
         probed(self._hooks.tear_down, "teardown", self._config.label)()
 
     def _sample_places(self, done: int, send: Callable[[Sample], None]) -> None:
@@ -294,7 +318,11 @@ def _spread(blocks: Iterable[Block], places: int) -> list[Block]:
 
 
 def _sample_in_child(
-    arguments: tuple[Any, ...], count: int, timeout: float | None, supervisor: Supervisor | None
+    arguments: tuple[Any, ...],
+    count: int,
+    timeout: float | None,
+    supervisor: Supervisor | None,
+    lacks_threads: bool,
 ) -> tuple[list[Sample] | None, bool]:
     """Start a sampling process, and collect up to `count` samples from it until it ends or times
     out.
@@ -321,7 +349,8 @@ def _sample_in_child(
         poll.register(channel, select.POLLIN)
         poll.register(child.sentinel, select.POLLIN)  # a pool of the job may keep the socket open
         limit = None if timeout is None else min(timeout * 1000, (1 << 31) - 1)
-        while ready := dict(poll.poll(limit if has_begun and len(found) < count else None)):
+        copy = child.pid if lacks_threads else 0
+        while ready := _wait(poll, limit if has_begun and len(found) < count else None, copy):
             packet = receive_packet(channel) if channel.fileno() in ready else b""
             if not packet:
                 ended = True
@@ -338,6 +367,19 @@ def _sample_in_child(
         channel.close()
         killed = was_killed(child.reap()) and ended
     return found if has_begun or killed else None, killed
+
+
+def _wait(poll: select.poll, limit_ms: float | None, copy: int) -> dict[int, int]:
+    """Return the events of `poll`, or none after the limit. Raise NotForWorkers if the process with
+    the pid `copy` stalls meanwhile; 0 stands for none."""
+    if not copy:
+        return dict(poll.poll(limit_ms))
+    stalls, left_ms = StallWatch(), limit_ms or math.inf
+    while left_ms > 0 and not (ready := poll.poll(min(left_ms, 1000 * INTERVAL_SECONDS))):
+        left_ms -= 1000 * INTERVAL_SECONDS
+        if stalls.has_stalled({copy: None}):
+            raise NotForWorkers("waits for a thread of its program")
+    return dict(ready)
 
 
 def _send_samples(

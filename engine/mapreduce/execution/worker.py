@@ -34,7 +34,7 @@ def main(node: int, address: str, arguments: tuple[Any, ...]) -> None:
     with Dialer(address, role="worker", node=node, token=token, watched_fds=watch) as dialer:
         try:
             # The coordinator may plan for long before it listens. The pipe closes when it ends.
-            _serve(dialer, None if watch else CONNECT_SECONDS, node, threads)
+            _serve(dialer, None if watch else CONNECT_SECONDS, threads)
         except ConnectionFailed:
             # A short job can end before all of its workers have joined, which is not an error.
             if pipe is None or not has_exited(pipe):
@@ -53,7 +53,7 @@ def join(address: str, token: str | None = None) -> None:
         _serve(dialer, CONNECT_SECONDS)
 
 
-def _serve(dialer: Dialer, timeout: float | None, node: int = 0, threads: int = 1) -> None:
+def _serve(dialer: Dialer, timeout: float | None, threads: int = 1) -> None:
     # The coordinator does not need these modules.
     from engine.mapreduce.execution.task_runner import TaskRunner
     from engine.mapreduce.execution.worker_start import start_worker
@@ -70,7 +70,7 @@ def _serve(dialer: Dialer, timeout: float | None, node: int = 0, threads: int = 
             "which may read the input differently: install the same one on all hosts."
         )
     page = ProgressPages.attach(first.pages_path).slot(first.slot)
-    executor = start_worker(first, page, node, threads)
+    executor = start_worker(first, page, threads)
     if isinstance(executor, messages.Failed):
         dialer.send(executor)
         return

@@ -7,6 +7,7 @@ So all of them set the same limits, and protect the job's open files in the same
 from __future__ import annotations
 
 import gc
+import os
 
 from engine.errors import EngineError
 from engine.mapreduce import messages, progress
@@ -19,6 +20,10 @@ from engine.mapreduce.loading.worker_job import create_in_worker
 from engine.mapreduce.request import NotForWorkers, probed
 from engine.runtime.system import raise_descriptor_limit
 from engine.runtime.workers.thread_pools import limit_new_pools
+from engine.static_typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from engine.mapreduce.execution.job_watch import JobWatch
 
 HEARTBEAT_MS = 200
 HEARTBEAT_PHASES = sum(
@@ -39,18 +44,42 @@ means that the disk hangs.
 """
 
 
-def start_job(config: messages.JobConfig, node: int = 0, threads: int = 1, folder: str = "") -> Job:
+_watch: JobWatch | None = None
+
+
+def use_watch(watch: JobWatch) -> None:
+    """Give the workers that are forked from this process the watch that their program has prepared
+    for its job."""
+    global _watch
+    _watch = watch
+
+
+def own_watch() -> JobWatch | None:
+    """Return the watch over the job of this process; None for a built-in job."""
+    return _watch
+
+
+def start_job(config: messages.JobConfig, threads: int = 1, folder: str = "") -> Job:
     """Set the limits of this process, and create its job. Raises an EngineError.
 
     `threads` is the number of threads that libraries may use in this process. On Spark, `folder` is
     where the job's archive is unpacked.
     """
     raise_descriptor_limit()
+    of_program = set(os.environ)
     limit_new_pools(threads)
+    of_worker = os.environ.keys() - of_program
     gc.disable()
     if config.app not in BUILT_IN:
         watch_job_files()
-    job = probed(create_in_worker, "start", config.label)(config, node, folder)
+    job = probed(create_in_worker, "start", config.label)(config, folder)
+    if config.app not in BUILT_IN:
+        from engine.mapreduce.execution.job_watch import JobWatch
+        from engine.mapreduce.loading.reachable import Reachable
+
+        use_watch(watch := _watch or JobWatch(Reachable.from_job(type(job))))
+        watch.enter_worker(config)
+        watch.start(config, folder, of_worker)
     flush_job_files()  # this finds the files of `__init__`, before `tune_gc` freezes them
     if not job.native:
         tune_gc()
@@ -58,7 +87,7 @@ def start_job(config: messages.JobConfig, node: int = 0, threads: int = 1, folde
 
 
 def start_worker(
-    config: messages.JobConfig, page: memoryview, node: int, threads: int
+    config: messages.JobConfig, page: memoryview, threads: int
 ) -> Executor | messages.Failed:
     """Create the job and its executor in a worker. Return the executor, or the `Failed` message to
     send to the coordinator if that fails."""
@@ -69,13 +98,14 @@ def start_worker(
     page[progress.RECORD] = 0
     page[progress.PHASE] = progress.MAPPING
     try:
-        job = start_job(config, node, threads)
+        job = start_job(config, threads)
     except EngineError as error:
         return messages.Failed(0, messages.NOT_CREATED, str(error), 0, cause_of(error))
     try:
         executor = probed(make_executor, "start", config.label)(config, page, job)
     except EngineError as error:
         return messages.Failed(0, "user", str(error), 0, "")
+    executor.watch = _watch
     attach_any_probe(executor)
     page[progress.PHASE] = progress.IDLE
     return executor

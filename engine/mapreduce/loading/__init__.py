@@ -12,11 +12,11 @@ may read the program's variables, so a worker needs their current values as well
 
 **2a. Workers are forked from the program, if that is safe.** A fork has all variables already.
 
-* `reachable` finds the open files, iterators and random generators that the job can reach.
+* `reachable` finds the open files, locks, libraries and random generators that the job can reach.
 * `program_copy` decides from these whether a fork is safe, and forks.
-* `random_states` gives each worker different random numbers.
+* `random_states` derives the random numbers of each task from the program's generators.
 
-**2b. Otherwise workers are new processes, and the program sends them its state.**
+**2b. On request, workers are new processes, and the program sends them its state.**
 
 * `capture` decides which of the user's modules a worker imports, and which it rebuilds.
   `reimport` reads their source to predict what an import would do.

@@ -8,7 +8,6 @@ values that the program sends, which runs nothing, but works only if all of them
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
 from types import FunctionType, ModuleType
 
 from engine.kernels.shuffle_values import all_classes
@@ -19,7 +18,13 @@ from engine.mapreduce.loading.job_loader import JOB_PREFIX
 from engine.mapreduce.loading.object_codec import Encoder
 from engine.mapreduce.loading.process_settings import get_settings
 from engine.mapreduce.loading.program_state import ProgramState, not_sendable
-from engine.mapreduce.loading.random_states import seed_anew, seeds_variables
+from engine.mapreduce.loading.random_states import (
+    adopt_counts,
+    count_job,
+    set_state,
+    state_of,
+    with_globals,
+)
 from engine.mapreduce.loading.reachable import Reachable
 from engine.mapreduce.loading.recipes import Recipe
 from engine.mapreduce.loading.reimport import Script, is_importable, names_of_program
@@ -35,7 +40,7 @@ the script's classes, so all of those classes are sent to workers."""
 
 
 def capture_state(
-    cls: type[Job], *, is_command: bool, on_spark: bool = False, reads_objects: bool = False
+    cls: type[Job], reached: Reachable, *, is_command: bool, on_spark: bool, reads_objects: bool
 ) -> ProgramState:
     """Return the code and values that workers need from this program to run the job `cls`.
 
@@ -48,18 +53,13 @@ def capture_state(
     job = _JobCode(cls, module, reads_pairs=reads_pairs, on_spark=on_spark)
     found = job.collect(prefers_import=is_command)
 
-    changed = _possibly_changed(found)
-    can_run_inline = not is_command and not on_spark
-    if changed and can_run_inline:  # the other jobs go on with a warning
+    if changed := _possibly_changed(found):
         raise NotForWorkers(
             f"uses {changed[0]}, which cannot be sent to workers, and which the program may have "
             f"changed; create {changed[0]} in the job's setup"
         )
-    if found.generators and not seeds_variables(cls):
-        _seed_in_workers(cls, found)
-    return _state(found, module)._replace(
-        runs_file=_configures_libraries(module, found), warnings=tuple(_warnings(found, changed))
-    )
+    _send_random_states(reached, found)
+    return _state(found, module)._replace(runs_file=_configures_libraries(module, found))
 
 
 class _JobCode:
@@ -155,12 +155,13 @@ def _configures_libraries(module: ModuleType, found: Collector) -> bool:
     return script.can_run_in_worker and script.is_guarded and bool(script.effects)
 
 
-def _seed_in_workers(cls: type[Job], found: Collector) -> None:
-    """Make each worker give its copies of the job's random generators a new seed from the operating
-    system."""
-    for name, generator in Reachable.from_job(cls).generators:
-        found.add_if_possible({}, name.rpartition(".")[2], Recipe(seed_anew, (generator,)))
-    found.generators.clear()
+def _send_random_states(reached: Reachable, found: Collector) -> None:
+    """Send the states of the global random generators in the libraries that the job uses."""
+    generators = (generator for _, generator in reached.generators)
+    found.add_if_possible({}, "random", Recipe(adopt_counts, (count_job(generators),)))
+    for one in with_globals(()):
+        if type(one).__module__.partition(".")[0] in reached.used_packages:
+            found.add_if_possible({}, "random", Recipe(set_state, (one, state_of(one))))
 
 
 def _remade(found: Collector) -> dict[str, str]:
@@ -194,24 +195,6 @@ def _possibly_changed(found: Collector) -> list[str]:
     imports_script = not found.is_rebuilt("__main__")
     used = names_of_program(found.modules, found.uses, imports_script=imports_script)
     return [path for name, path in remade.items() if name in used]
-
-
-def _warnings(found: Collector, changed: list[str]) -> Iterator[str]:
-    """Yield a warning for each random generator that all workers get in the same state, and for
-    each variable in `changed`. Workers re-create these variables by an import, and so miss any
-    change that the program has made to them."""
-    for name in dict.fromkeys(found.generators):
-        yield (
-            f"each worker has a copy of {name}, and so draws the same random numbers; create it "
-            "in the job's setup, or seed one with each record."
-        )
-    if not hasattr(sys.modules["__main__"], "__file__"):  # a notebook, whose cells are unknown
-        changed = list(_remade(found).values())
-    for name in changed:
-        yield (
-            f"workers have made {name} again by an import, without what this program may have "
-            "done to it; create it in the job's setup."
-        )
 
 
 def must_rebuild(name: str) -> bool:

@@ -6,6 +6,7 @@ import dis
 import re
 from collections.abc import Iterator
 from functools import lru_cache
+from itertools import pairwise
 from types import CodeType
 
 from engine.record import Record
@@ -34,6 +35,9 @@ class References(Record):
     lazily_set: list[str]
     """The globals and attributes that the function seems to initialize on first use: it reads and
     then assigns them, or it assigns their items, as in `cache[key] = value`."""
+    untested: list[str]
+    """The globals, attributes and closure variables that the function loads for more than a test
+    with `in`. A display or comprehension of a set counts as "set"."""
 
     @property
     def may_use_any_global(self) -> bool:
@@ -56,13 +60,14 @@ def nested_code(code: CodeType) -> Iterator[CodeType]:
 @lru_cache(4096)
 def references_of(outer: CodeType) -> References:
     """Return the globals, attributes and modules that a function's code refers to."""
-    references = References([], [], [], [], [])
+    references = References([], [], [], [], [], [])
     for code in nested_code(outer):
         steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
         texts = [text for text in code.co_consts if isinstance(text, str)]
         references.chains.extend(_chains(steps))
         references.names.extend(code.co_names)
         references.lazily_set.extend(_lazily_set(steps))
+        references.untested.extend(_untested(steps))
         references.imports.extend(_imports(steps))
         if not {"import_module", "__import__"}.isdisjoint(code.co_names):
             dotted_names = (text for text in texts if text.replace(".", "_").isidentifier())
@@ -80,6 +85,16 @@ def _imports(steps: list[dis.Instruction]) -> Iterator[str]:
     for level, step in zip(steps, steps[2:], strict=False):
         if step.opname == "IMPORT_NAME":
             yield "." * level.argval + step.argval
+
+
+def _untested(steps: list[dis.Instruction]) -> Iterator[str]:
+    for step, following in pairwise(steps):
+        if following.opname == "CONTAINS_OP":
+            continue
+        if step.opname == "BUILD_SET" or type(step.argval) is frozenset:
+            yield "set"
+        elif step.opname in (*_GLOBAL_LOADS, "LOAD_ATTR", "LOAD_DEREF"):
+            yield step.argval
 
 
 def _chains(steps: list[dis.Instruction]) -> Iterator[tuple[str, ...]]:

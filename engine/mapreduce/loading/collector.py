@@ -100,9 +100,6 @@ class Collector:
         self.failures: list[tuple[str, type]] = []
         """The dotted name of each variable that cannot be sent, with the type of the object in it
         that could not be encoded."""
-        self.generators: list[str] = []
-        """Names of the variables that hold a random generator, of which each worker will get a
-        copy."""
         self.remade: dict[tuple[str, str], None] = {}
         """Module and dotted name of each variable that cannot be sent, and for which a worker uses
         the object that its own import creates."""
@@ -167,10 +164,10 @@ class Collector:
 
         Call this after `add_class`.
         """
-        before = self.failures.copy(), self.remade.copy(), self.generators.copy()
+        before = self.failures.copy(), self.remade.copy()
         self._assign(home, name, value)
         self._visit_pending()
-        self.failures, self.remade, self.generators = before
+        self.failures, self.remade = before
         vars(self).pop("assignments", None)  # the cached ones are incomplete now
 
     def uses(self, value: Any) -> bool:
@@ -491,8 +488,6 @@ class Collector:
                 self._assignments.append((path, self.encoder.encode((home, path, alias))))
             elif not is_optional:
                 self.failures.append((error.label or path, error.kind))
-        self.generators += [label or path for label in self.encoder.generators]
-        self.encoder.generators.clear()
         if self.encoder.local_objects:
             self.described.append(path.partition(".")[0])
             self.encoder.local_objects.clear()

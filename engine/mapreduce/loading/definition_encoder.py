@@ -20,7 +20,6 @@ from engine.mapreduce.loading.code_references import references_of
 from engine.mapreduce.loading.introspection import (
     find_by_name,
     global_name,
-    is_random_generator,
     is_user_module,
     module_of,
     wrapped_functions,
@@ -64,8 +63,6 @@ class DefinitionEncoder(Encoder):
         purpose: Purpose,
     ) -> None:
         super().__init__(own_module, on_reference, purpose)
-        self.generators: list[str] = []
-        """Names of the variables in which the encoder has met a random generator, and copied it."""
         self._is_rebuilt = is_rebuilt
         self._spaces: dict[int, dict[str, Any]] = {}
         """For functions whose globals belong to no module, as after `exec`: the nearly empty dict
@@ -164,10 +161,6 @@ class DefinitionEncoder(Encoder):
         return location
 
     def _copy(self, value: Any) -> Recipe | str:
-        if is_random_generator(value) and not self._is_in_library():
-            if self._for_digest:
-                raise TypeError("it may have another state in each run")
-            self.generators.append(self._label)
         lock = recipes.lock_recipe(value)
         if lock and not self._is_in_library():
             return lock

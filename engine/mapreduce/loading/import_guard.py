@@ -7,8 +7,7 @@ detected through Python's audit events. SQLite databases are read-only during th
 
 A thread or forked process that runs the user's code could change anything later. Starting one
 therefore aborts the import too, provided that the job can fall back to running in the user's
-program. If the job cannot fall back, the worker only prints a notice, since the thread may be
-harmless.
+program. If the job cannot fall back, each worker starts it again, since the job may need it.
 
 This protects against mistakes. It is not a sandbox.
 """
@@ -33,7 +32,6 @@ from engine.mapreduce.loading.job_errors import user_location
 from engine.mapreduce.loading.job_sources import is_user_file
 from engine.mapreduce.request import NotForWorkers
 from engine.runtime.system import path_of
-from engine.terminal import print_notice
 
 _CHANGES = {
     **dict.fromkeys(("os.remove", "os.rmdir"), "delete"),
@@ -78,9 +76,6 @@ class ImportGuard:
         self._can_run_inline = can_run_inline
         self._is_active = False
         self._cause = ""
-        self._notices: list[str] = []
-        """Notices that are printed when the guard exits, since output is dropped during the
-        import."""
         self._has_read_only_database = False
         self._temporary: list[str] = []
         """The paths that `tempfile` has created."""
@@ -114,8 +109,6 @@ class ImportGuard:
             self._cause = self._cause or _explain(place, "write to a database")
         if self._cause:
             raise NotForWorkers(self._cause) from None
-        for notice in dict.fromkeys(self._notices):
-            print_notice(notice)
 
     def _stop(self, action: str) -> NoReturn:
         self._cause = self._cause or _explain(_user_line(), action)
@@ -198,7 +191,6 @@ class ImportGuard:
     def _on_start(self, what: str) -> None:
         if self._can_run_inline:
             self._stop(f"start {what}")
-        self._notices.append(f"{_user_line()} starts {what} again in a worker that imports it.")
 
     def _may_change(self, path: str) -> bool:
         is_device = path.startswith(("/dev/", "/proc/")) and not path.startswith("/dev/shm/")

@@ -20,7 +20,6 @@ MISSING = object()
 CACHED_FUNCTION = type(functools.cache(len))
 _CONTAINERS = (dict, list, set, frozenset, tuple, deque)
 DEFAULTS = ("__defaults__", "__kwdefaults__")
-_GENERATORS = {"Random": "random", "Generator": "numpy.random", "RandomState": "numpy.random"}
 _NAMESPACES = (("argparse", "Namespace"), ("types", "SimpleNamespace"))
 
 
@@ -127,12 +126,6 @@ def global_name(value: Any, modules: Iterable[str]) -> tuple[str, str] | None:
             if other is value and name != "_":  # the last result of an interactive Python
                 return module, name
     return None
-
-
-def is_random_generator(value: Any) -> bool:
-    """Return whether an object is a random number generator of Python or NumPy."""
-    name = type(value).__name__
-    return name in _GENERATORS and type(value) is find_by_name(_GENERATORS[name], name)
 
 
 def has_unknown_state(value: Any) -> bool:

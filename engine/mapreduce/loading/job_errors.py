@@ -73,6 +73,8 @@ def check_job(job: Job) -> None:
             raise UsageError(f"{where}: {wanted}, not {found!r:.80}.")
     if job.total_order is True and job.partition is not None:
         raise UsageError(f"{where}: total_order chooses the partitions; remove it or partition.")
+    if job.parquet_columns and getattr(job, "partition_columns", None) is True:
+        raise UsageError(f"{where}: partition_columns is no setting; list them in parquet_columns.")
     if not isinstance(job.split_bytes, int | float):
         raise UsageError(f"{where}: split_bytes must be a number, not {job.split_bytes!r:.80}.")
 

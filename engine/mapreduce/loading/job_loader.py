@@ -35,6 +35,8 @@ the class attribute of the same name, as the command-line flag does."""
 
 _importing: list[tuple[int, str]] = []
 """Thread and name of each module that is being imported to find a job in it."""
+import_reads: dict[str, str] = {}
+"""What the user's files have read while they were imported; see `job_reads`."""
 
 
 def load_job(app: str, options: tuple[tuple[str, str], ...] = ()) -> Job:
@@ -356,7 +358,16 @@ def _run_import(module: str, app: str, load: Callable[[], object]) -> None:
     EngineError, which says where in the user's code it was raised, or which module is missing."""
     _importing.append((get_ident(), module))
     try:
-        load()
+        if module.startswith("engine."):
+            load()
+        else:
+            from engine.mapreduce.job_reads import ReadRecorder
+
+            try:
+                with ReadRecorder(module.split(".")[:1]) as recorder:
+                    load()
+            finally:
+                import_reads.update(recorder.take())
     except EngineError:
         raise
     except ModuleNotFoundError as error:

@@ -146,7 +146,8 @@ def _is_used(cls: type[Job], name: str) -> bool:
     method = getattr(cls, name)
     if getattr(method, "__func__", method) in list(others):
         return True
-    names, texts = reached.names, reached.texts
+    names = reached.names
+    texts = (one for top in reached.codes for code in nested_code(top) for one in code.co_consts)
     if any(name in references_of(one.__code__).names for one in own):
         names = {found for one in others - own for found in references_of(one.__code__).names}
     return name in names or (name in texts and not {"getattr", "methodcaller"}.isdisjoint(names))

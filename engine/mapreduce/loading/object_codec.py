@@ -42,7 +42,6 @@ from engine.mapreduce.loading.introspection import (
     global_name,
     instance_attributes,
     is_namespace,
-    is_random_generator,
     is_user_module,
     unwrap_cache,
 )
@@ -347,7 +346,7 @@ class Encoder:
     def _copy(self, value: Any) -> Recipe | str:
         """Return the recipe that creates a copy of an object, or the object's name if it is pickled
         as a global. Raises an exception if the object cannot be copied."""
-        if (type(value) is object or is_random_generator(value)) and not self._is_in_library():
+        if type(value) is object and not self._is_in_library():
             raise TypeError("each import makes its own")
         return self._data_recipe(value)
 

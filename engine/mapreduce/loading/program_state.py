@@ -149,7 +149,6 @@ class ProgramState(Record):
     imports: Sequence[str] = ()
     """Names of the modules that the job refers to and that workers import, as opposed to rebuilding
     them."""
-    warnings: Sequence[str] = ()
 
     def write(self, path: str) -> None:
         """Write the state to a file that only its owner can read, since it may hold secrets."""

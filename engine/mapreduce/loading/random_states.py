@@ -1,24 +1,20 @@
-"""Gives each worker different random numbers, although all start with copies of the program's
-generators.
+"""Derives the random numbers of workers from the state of the program's generators.
 
-A generator that the program has not seeded gets a seed from the operating system when the worker
-starts.
+A generator keeps its state through the job's `__init__` and `setup`, so that all workers draw the
+same tables there, as MinHash needs. The first task goes on from there, as the program would. Every
+other task seeds the generator with a number from that state and its own number, so its draws do not
+depend on which worker runs it.
 
-A generator that the program has seeded keeps its state during the job's `__init__` and `setup`, so
-that all workers draw the same tables there, as MinHash needs. After `setup`, the first worker of
-the first job continues the program's sequence. Every other worker, including those of later jobs,
-reseeds the generator with a number derived from its state and from the worker's number.
+The program's own generators do not advance. So a later job that finds one in the same state gets
+other seeds, also for its first task.
 """
 
 from __future__ import annotations
 
-import os
 import sys
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any
-
-from engine.mapreduce.loading.job_sources import read_source, user_modules
 
 _TYPES = (
     *(("random", "Random"), ("torch", "Generator")),
@@ -26,16 +22,9 @@ _TYPES = (
 )
 _GLOBALS = (("random", "_inst"), ("numpy.random.mtrand", "_rand"), ("torch", "default_generator"))
 """The generators behind functions such as `random.random`."""
-_SEEDS_GLOBAL = r"seed\w*\(\s*(?!None)[^\s)]"
-_SEEDS_VARIABLE = r"(?:seed\w*|Random|RandomState|default_rng|Generator)\(\s*(?!None)[^\s)]"
-"""Pattern for source code that seeds a generator, such as `Random(42)`. A generator's state does
-not show whether it was seeded, so the program's source is searched instead."""
 
-_jobs = Counter[Any]()
-"""For each seeded random generator, the number of jobs that this program has started with it."""
-_diverging: list[tuple[Any, int]] = []
-"""The seeded generators that this worker must reseed after the job's `setup`, each with a number
-that is unique to this worker and job."""
+_jobs = Counter[int]()
+"""The number of jobs that this program has started with each state of a generator, by its hash."""
 
 
 def generator_types() -> tuple[type, ...]:
@@ -49,90 +38,85 @@ def _imported(names: Iterable[tuple[str, str]]) -> list[Any]:
     return [one for one in found if one is not None]
 
 
-def seeds_variables(job: type) -> bool:
-    """Return whether the source of a job's program contains a call that seeds a random generator,
-    such as `Random(42)` or `default_rng(seed)`."""
-    return _is_in_source(job, _SEEDS_VARIABLE)
+def with_globals(generators: Iterable[Any]) -> list[Any]:
+    """Return these generators and the global ones of the imported libraries, each once."""
+    return list({id(one): one for one in (*_imported(_GLOBALS), *generators)}.values())
 
 
-def _is_in_source(job: type, pattern: str) -> bool:
-    import re
-
-    main = sys.modules["__main__"]
-    modules = {main, *user_modules(sys.modules.get(job.__module__, main)).values()}
-    sources = [read_source(module).decode(errors="replace") for module in modules]
-    cells = vars(main).get("_ih", ())  # of IPython
-    return any(re.search(pattern, text) for text in (*sources, *cells, *sys.orig_argv))
+def count_job(generators: Iterable[Any]) -> dict[int, int]:
+    """Record that a job starts with these generators. Return the counts for `adopt_counts`."""
+    states = set(map(_hash_of, with_globals(generators)))
+    _jobs.update(states)
+    return {state: _jobs[state] for state in states}
 
 
-class RandomStates:
-    """Prepares the program's random generators for use in workers. It covers the global generators
-    of Python, NumPy and PyTorch, and the further ones in `used`."""
-
-    def __init__(self, job: type, used: Iterable[Any]) -> None:
-        of_libraries = _imported(_GLOBALS)
-        of_variables = [one for one in used if one not in of_libraries]
-        self._generators = of_libraries + of_variables
-        seeded = []
-        if of_libraries and _is_in_source(job, _SEEDS_GLOBAL):
-            seeded += of_libraries
-        if of_variables and seeds_variables(job):
-            seeded += of_variables
-        self._earlier_jobs = {generator: _jobs[generator] for generator in seeded}
-        _jobs.update(seeded)
-        # Python seeds its global generator in every fork.
-        self._states = {one: one.getstate() for one in seeded if hasattr(one, "getstate")}
-
-    def diverges(self, generator: Any, workers: int) -> bool:
-        """Return whether some worker will draw other numbers from a seeded generator than the
-        program would. That is so if there are several `workers`, or if an earlier job has used the
-        generator. The answer is False if the program has not seeded it."""
-        if generator not in self._earlier_jobs:
-            return False
-        return workers > 1 or self._earlier_jobs[generator] > 0
-
-    def enter_worker(self, number: int) -> None:
-        """Prepare the random generators in the worker with this `number`, before it creates the
-        job.
-
-        Generators that the program has not seeded get a new seed now. Those that it has seeded keep
-        their state until `diverge` reseeds them after the job's `setup`. Only worker 0 of the
-        program's first job never reseeds them, and so continues the program's sequence.
-        """
-        for generator, state in self._states.items():
-            generator.setstate(state)
-        for generator in self._generators:
-            if generator not in self._earlier_jobs:
-                seed_anew(generator)
-                continue
-            unique = self._earlier_jobs[generator] << 20 | number
-            if unique != 0:  # worker 0 of the first job continues the program's sequence
-                _diverging.append((generator, unique))
+def adopt_counts(counts: dict[int, int]) -> None:
+    """Tell a worker that is a new process how many jobs its program has started."""
+    dict.update(_jobs, counts)
 
 
-def diverge() -> None:
-    """Reseed the generators that the program has seeded, so that this worker draws other numbers
-    than the other workers. It is called after the job's `setup`."""
-    while _diverging:
-        generator, unique = _diverging.pop()
-        if hasattr(generator, "manual_seed"):
-            common = hash((generator.initial_seed(),))
-        else:
-            common = int(generator.random() * 2**53)
-        _seed(generator, abs(common) ^ unique)
+class RandomStreams:
+    """Seeds the generators of a worker for each task. Create it before the job's `setup`."""
+
+    def __init__(self, generators: Iterable[Any], *, is_only_worker: bool) -> None:
+        self._generators, self._is_only_worker = with_globals(generators), is_only_worker
+        self._job = max((_jobs[_hash_of(one)] for one in self._generators), default=0)
+        self._origins: list[tuple[Any, Any, int]] | None = None
+        """Each generator, with its state after `setup` and the hash of that state."""
+
+    def begin_task(self, number: int) -> None:
+        """Prepare for a map task, or with a negative `number` for a reduce task. The job's only
+        worker draws the program's own sequence throughout."""
+        is_first = number == 0 and self._job <= 1
+        if self._origins is None:
+            generators = [] if is_first and self._is_only_worker else with_globals(self._generators)
+            self._origins = [(one, state_of(one), _hash_of(one)) for one in generators]
+        for generator, state, origin in self._origins:
+            if is_first:
+                set_state(generator, state)
+            else:
+                _seed(generator, abs(hash((origin, max(self._job, 1), 2 * number))))
 
 
-def seed_anew(generator: Any) -> None:
-    """Give a random generator a new seed from the operating system."""
-    _seed(generator, int.from_bytes(os.urandom(8)))
+def state_of(generator: Any) -> Any:
+    """Return the state of a generator, for `set_state`."""
+    if hasattr(generator, "getstate"):  # Python
+        return generator.getstate()
+    if hasattr(generator, "manual_seed"):  # PyTorch
+        return generator.get_state()
+    if hasattr(generator, "bit_generator"):  # NumPy
+        return generator.bit_generator.state
+    return generator.get_state(legacy=False)
+
+
+def set_state(generator: Any, state: Any) -> None:
+    """Give a generator a state that `state_of` has returned."""
+    if hasattr(generator, "getstate"):
+        generator.setstate(state)
+    elif hasattr(generator, "bit_generator"):
+        generator.bit_generator.state = state
+    else:
+        generator.set_state(state)
+
+
+def _hash_of(generator: Any) -> int:
+    """Return a hash of a generator's state that is the same in all processes."""
+
+    def numbers(state: Any) -> Any:
+        state = state.tolist() if hasattr(state, "tolist") else state
+        if isinstance(state, dict):
+            return tuple(numbers(part) for part in state.values() if not isinstance(part, str))
+        return tuple(state) if isinstance(state, list) else state
+
+    return hash(numbers(state_of(generator)))
 
 
 def _seed(generator: Any, seed: int) -> None:
-    if hasattr(generator, "getstate"):  # Python
+    if hasattr(generator, "getstate"):
         generator.seed(seed)
-    elif hasattr(generator, "manual_seed"):  # PyTorch
+    elif hasattr(generator, "manual_seed"):
         generator.manual_seed(seed)
-    elif hasattr(generator, "bit_generator"):  # NumPy, with the seeds that `spawn` uses
+    elif hasattr(generator, "bit_generator"):  # with the seeds that `spawn` uses
         generator.bit_generator.__init__(seed)
     else:
         generator.set_state(type(generator._bit_generator)(seed).state)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import ast
 import os
+import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -169,10 +170,12 @@ def names_of_program(
     functions that these refer to. Functions for which `is_of_job` returns True are not followed.
     """
     names = Script(sys.modules["__main__"]).names_outside_import(is_imported=imports_script)
+    main = vars(sys.modules["__main__"])
+    names.update(re.findall(r"\w+", " ".join(main.get("_ih", ()))))  # the cells of a notebook
     for frame in _all_frames():
         module = frame.f_globals.get("__name__", "")
         is_user_code = is_user_module(module) and not module.startswith("engine_cmd")
-        if is_user_code and frame.f_code.co_name != "<module>":
+        if is_user_code and (frame.f_code.co_name != "<module>" or "__file__" not in main):
             names.update(frame.f_code.co_names)
     spaces = list(_user_namespaces(("__main__", *modules)))
     pending = list(names)

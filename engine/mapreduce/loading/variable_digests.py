@@ -35,13 +35,12 @@ from engine.mapreduce.loading.mapped_arrays import is_array
 from engine.mapreduce.loading.object_codec import Parts, Purpose
 from engine.mapreduce.loading.plain_trees import ATOMS, ITEMS_MIN
 from engine.mapreduce.loading.process_settings import program_arguments, result_settings
-from engine.mapreduce.loading.reachable import Reachable
 from engine.mapreduce.loading.recipes import Recipe, Step
 from engine.mapreduce.loading.table_digest import TableDigest
 
 UNREADABLE = "?"
-"""Prefix that marks the hash of a variable whose state could not be read completely, so that a
-change to it may go unnoticed."""
+"""Prefix that marks the hash of a variable whose state could not be read completely, so that it
+always counts as changed."""
 _DIGITS = 16
 _SLICE_BYTES = 1 << 20
 _IGNORED_ATTRIBUTES = (
@@ -59,17 +58,13 @@ def variable_digests(cls: type[Job]) -> dict[str, str]:
     """Return a hash for each variable that a job uses, under a name such as `LIMIT`,
     `settings.LEAST` or `Count.least`.
 
-    Variables that have the same name share one hash. The names of environment variables begin with
-    `$`.
+    Variables that have the same name share one hash.
     """
     collector = _DigestCollector(cls.__module__)
     try:
         collector.add_class(cls, by_name=False)
         for name, value in result_settings().items():
             collector.add_digest(name, value)
-        if not collector.names.isdisjoint(("environ", "getenv")):
-            for name in sorted(Reachable.from_job(cls).texts & set(os.environ)):
-                collector.add_digest(f"${name}", os.environ[name])
     except Exception:  # the program's objects may raise anything when they are inspected
         collector.digests[cls.__name__] = UNREADABLE
     return collector.digests
@@ -322,7 +317,7 @@ def _hash_items(array: Any) -> bytes:
 
 def _is_unreadable(value: Any) -> bool:
     """Return whether an object that cannot be encoded, and so cannot be hashed, may hold state
-    whose change would go unnoticed. Open files and SQLite databases on disk do not count, since the
-    contents of files are never compared."""
+    whose change would go unnoticed. Open files and SQLite databases on disk do not count, since
+    `job_reads` compares their files."""
     is_file = isinstance(value, io.IOBase) or bool(database_path(value))
     return not is_file and has_unknown_state(value)

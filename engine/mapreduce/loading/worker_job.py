@@ -11,22 +11,21 @@ from engine.mapreduce.job import Job
 from engine.mapreduce.loading.job_loader import create_job, load_class
 from engine.mapreduce.messages import JobConfig
 
-_enter_copy: Callable[[int], type[Job]] | None = None
+_enter_copy: Callable[[], type[Job]] | None = None
 
 
-def use_copied_class(enter: Callable[[int], type[Job]]) -> None:
-    """Make the workers that are forked from this process get their job's class by calling `enter`
-    with their worker number, instead of loading the class by name."""
+def use_copied_class(enter: Callable[[], type[Job]]) -> None:
+    """Make the workers that are forked from this process get their job's class by calling `enter`,
+    instead of loading the class by name."""
     global _enter_copy
     _enter_copy = enter
 
 
-def create_in_worker(config: JobConfig, node: int, own_folder: str = "") -> Job:
+def create_in_worker(config: JobConfig, own_folder: str = "") -> Job:
     """Create this worker's own instance of the job that `config` describes. Raises an EngineError
     if that fails.
 
-    `node` is the worker's number. `own_folder` is a folder that only workers use, so importing the
-    job may change the files in it.
+    `own_folder` is a folder that only workers use, so importing the job may change the files in it.
     """
     if config.app in BUILT_IN:
         return create_job(load_class(config.app), config.app, config.options)
@@ -40,15 +39,12 @@ def create_in_worker(config: JobConfig, node: int, own_folder: str = "") -> Job:
         return not is_on_same_host and _is_on_own_disk(path)
 
     if _enter_copy is not None:
-        cls = _enter_copy(node)
+        cls = _enter_copy()
     else:
         from engine.mapreduce.loading.import_guard import ImportGuard
-        from engine.mapreduce.loading.random_states import RandomStates
 
         with ImportGuard(is_private, can_run_inline=config.can_run_inline):
             cls = load_class(config.app, config.state_path, config.earlier)
-        if config.state_path:  # the import has repeated the program's call of `random.seed`
-            RandomStates(cls, ()).enter_worker(node)
     with protected(path for path in written if not is_private(path)):
         return create_job(cls, config.app, config.options)
 

@@ -52,6 +52,8 @@ class JobState:
         self._named: dict[str, int] = {}
         """Number of documents that the notes about inputs have named so far, for each kind of note.
         It enforces `document_names.NAMES_MAX`."""
+        self.reads: set[tuple[str, str]] = set()
+        """The files and environment variables that the job's code has read."""
         self.accepted_paths: set[str] = set()
         """Paths of accepted files, which must not be deleted before publication."""
         self.last_run = 0
@@ -84,6 +86,8 @@ class JobState:
             self._job_counters[record.path] = record.counters
         elif isinstance(record, messages.InputsNoted):
             self._notes[record.path] = limit_names(record.notes, self._named)
+        elif isinstance(record, messages.ReadsRecorded):
+            self.reads.update((name, digest) for name, digest in record.reads)
         elif isinstance(record, messages.OutputDropped):
             self.accepted_paths.discard(self.outputs.pop(record.partition).path)
             self.publishing = False
@@ -164,6 +168,7 @@ class JobState:
             ("keys", sum(output.keys for output in self.outputs.values())),
             ("total", sum(output.total for output in self.outputs.values())),
             *([("notes", notes)] if notes else []),
+            *([("reads", sorted(self.reads))] if self.reads else []),
         )
 
     def check(self) -> None:

@@ -211,6 +211,8 @@ class Scheduler:
                 self._outbox.send(worker, job_config)
             return
         worker = self.pool.worker_of(link)
+        if isinstance(message, messages.Committed | messages.Reduced):
+            self._record_reads(message.reads)  # also if it is rejected: each is reported only once
         if isinstance(message, messages.Committed):
             self._on_committed(worker, message)
         elif isinstance(message, messages.Reduced):
@@ -223,6 +225,10 @@ class Scheduler:
             self._on_failed(worker, message)
         elif worker is not None and isinstance(message, messages.TornDown):
             self.pool.on_torn_down(worker, message.last_attempt)
+
+    def _record_reads(self, reads: tuple[tuple[str, str], ...]) -> None:
+        if new := tuple(read for read in reads if read not in self.job_state.reads):
+            self._write_journal(messages.ReadsRecorded(new))
 
     def _on_scanned(self, worker: WorkerState, message: messages.Scanned) -> None:
         number = message.attempt

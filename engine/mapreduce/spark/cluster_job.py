@@ -358,6 +358,7 @@ def _accept_reports(
             state.apply(messages.RunAccepted(number + 1, splits, *done[1:5]))
         else:
             continue  # a task without input
+        state.apply(messages.ReadsRecorded(done.reads))
         state.apply(messages.JobCounted(done.path, done.job_counters))
         samples += done.samples
     assert state.map_done, "Spark has lost the report of a map task"

@@ -24,7 +24,7 @@ from engine.mapreduce.execution.executor import AttemptFailed, Executor, format_
 from engine.mapreduce.execution.job_files import flush_job_files
 from engine.mapreduce.execution.shuffle_reader import ShuffleReader
 from engine.mapreduce.execution.task_runner import make_executor
-from engine.mapreduce.execution.worker_start import start_job, tune_gc
+from engine.mapreduce.execution.worker_start import own_watch, start_job, tune_gc
 from engine.mapreduce.inputs.input_files import Identity, InputFile, is_local
 from engine.mapreduce.inputs.remote.program_settings import refuse_withheld
 from engine.mapreduce.job import Job, hooks_of
@@ -58,9 +58,9 @@ def main(page_file: int, channel: int) -> None:
         (fields, failure), job = work.outcome(), work.job
         # It is never known which task is the last. So a job with `setup` or `teardown` gets a new
         # process for each task, and these hooks run around that task.
-        is_last = bool(
-            failure or (job is not None and {"setup", "teardown"} & {*hooks_of(type(job))})
-        )
+        # So does one that has read files, or the report of a task would depend on earlier ones.
+        has_hooks = job is not None and {"setup", "teardown"} & {*hooks_of(type(job))}
+        is_last = bool(failure or has_hooks or work.has_read)
         flush_streams()
         send_packet(connection, pack((fields, failure, peak_memory_of(os.getpid()), is_last)))
         if is_last:
@@ -78,6 +78,7 @@ class _Work:
     def __init__(self, call: TaskCall, page: memoryview, job: Job | None) -> None:
         self.job = job
         """The job of this process, once a task has created it."""
+        self.has_read = False
         self._call, self._page, self._folder = call, page, call.folder
         self._archive, self._settings = UnpackedArchive(call.root), TaskSettings(*call.settings)
         self._shared = open_folder(self._settings.shared_folder)
@@ -125,6 +126,7 @@ class _Work:
             skip = self._skipped[task.task]
             executor.scan(task._replace(identity=identity, files=files, skip=skip))
         run = executor.commit()
+        self.has_read = bool(run and run.reads)
         # These two would make the reports grow with the input and the partitions.
         return run._replace(attempts=(), partition_bytes=()) if run else ()
 
@@ -139,7 +141,7 @@ class _Work:
         # The number makes the name of the part unique among all attempts on all computers.
         attempt = int.from_bytes(os.urandom(4), "little")
         done = executor.reduce(Reduce(attempt, partition, runs, self._skipped[partition]))
-        form = executor.output_format
+        form, self.has_read = executor.output_format, bool(done.reads)
         return done, form.read_layout(done.path) if form.has_layout else ()
 
     def cut(self, argument: Any) -> tuple[Any, ...]:
@@ -193,6 +195,7 @@ class _Work:
                 refuse_withheld(self._settings.withheld_protocols)
             self.job = start_job(config, folder=self._call.root)
         self._executor = make_executor(config, self._page, self.job)
+        self._executor.watch = own_watch()
         self._cleanup.callback(self._executor.abandon)
         tune_gc()
         return self._executor

@@ -4,15 +4,21 @@ write its buffered output or otherwise disturb it."""
 from __future__ import annotations
 
 import gc
+import io
 import os
 import signal
 import sys
+from _thread import RLock, get_ident
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from typing import Any
 
+from engine.kernels.process import fork_when_threads_sleep
 from engine.runtime.workers.child_streams import is_file
 from engine.runtime.workers.descriptors import list_descriptors, reopen
+from engine.runtime.workers.thread_pools import has_openblas
+from engine.runtime.workers.threads import BUSY_SECONDS, frames_of, python_threads
 from engine.runtime.workers.zygote import Fork
 from engine.waiting import wait_until
 
@@ -44,20 +50,55 @@ class ProcessState:
                 signal.signal(number, handler)
 
 
-def fork_copy(title: str, run: Callable[[], None]) -> Fork:
+def fork_copy(title: str, run: Callable[[], None], *, has_threads: bool = False) -> Fork:
     """Fork this process, and call `run` in the child after detaching the child from the program's
-    streams, log buffers and child processes."""
+    streams, log buffers and child processes.
+
+    With `has_threads`, other Python threads may be at work. Then TimeoutError is raised if one of
+    them computes for so long that no fork is safe.
+    """
+    listeners = _log_listeners()
 
     def run_in_copy() -> None:
         gc.freeze()  # or a collection would run the finalizers of the program's garbage
+        if has_threads:
+            _renew_buffers()
         _use_own_streams()
         _display_as_text()
-        _log_without_buffers()
+        _log_without_buffers(listeners)
         _leave_multiprocessing()
         run()
 
-    with _collection_paused(), _history_paused():
-        return Fork(title, run_in_copy)
+    fork = None
+    if has_threads:
+        wait_until(lambda: not _is_importing(), BUSY_SECONDS, poll=0.002)
+        if has_openblas():
+            fork = partial(fork_when_threads_sleep, int(BUSY_SECONDS * 1000))
+    with _collection_paused(), _history_paused(), _logging_paused():
+        return Fork(title, run_in_copy, fork)
+
+
+def _is_importing() -> bool:
+    """Return whether another thread is importing a module, which a child could never import."""
+    others = [one for one in python_threads() if one.ident != get_ident()]
+    paths = (frame.f_code.co_filename for thread in others for frame in frames_of(thread))
+    return any(path.startswith("<frozen importlib") for path in paths)
+
+
+def _log_handlers() -> list[Any]:
+    references = getattr(sys.modules.get("logging"), "_handlerList", ())
+    return [handler for reference in list(references) if (handler := reference()) is not None]
+
+
+@contextmanager
+def _logging_paused() -> Iterator[None]:
+    """Keep other threads from logging during a fork, since the file of a handler would stay locked
+    in the child. `logging` itself renews the locks of the handlers there."""
+    with ExitStack() as stack:
+        for lock in filter(None, (handler.lock for handler in _log_handlers())):
+            if type(lock) is RLock and lock.acquire(timeout=BUSY_SECONDS):
+                stack.callback(lock.release)
+        yield
 
 
 @contextmanager
@@ -104,6 +145,17 @@ def _ipython_shell() -> Any:
     return get_shell() if get_shell else None
 
 
+def _renew_buffers() -> None:
+    """In a forked child, give stdout and stderr empty buffers with new locks, since another thread
+    of the parent may have been printing."""
+    streams: list[Any] = [sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__]
+    for stream in filter(is_file, streams):
+        if type(buffer := stream.buffer) is io.BufferedWriter:
+            io.BufferedWriter.__init__(buffer, buffer.raw)
+        settings = stream.encoding, stream.errors, None, stream.line_buffering, stream.write_through
+        io.TextIOWrapper.__init__(stream, buffer, *settings)
+
+
 def _use_own_streams() -> None:
     """In a forked child, redirect stdin from /dev/null, and replace a stdout or stderr that is not
     a file by the original stream, whose output the parent can relay."""
@@ -127,13 +179,27 @@ def _display_as_text() -> None:
         shell.display_pub = publisher(shell)
 
 
-def _log_without_buffers() -> None:
-    """In a forked child, drop the log records that the program's `MemoryHandler`s have buffered,
-    and turn their buffering off, since a worker never flushes them."""
+def _log_listeners() -> list[Any]:
+    """Return the `QueueListener`s of `logging` whose threads are running."""
+    kind = getattr(sys.modules.get("logging.handlers"), "QueueListener", ())
+    targets = (getattr(thread, "_target", None) for thread in python_threads())
+    return [one.__self__ for one in targets if isinstance(getattr(one, "__self__", None), kind)]  # type: ignore[union-attr]
+
+
+def _log_without_buffers(listeners: list[Any]) -> None:
+    """In a forked child, make log records go straight to their handlers.
+
+    A worker never flushes a `MemoryHandler`, and lacks the threads of the `listeners`. The records
+    that the program has buffered are dropped.
+    """
     if handlers := sys.modules.get("logging.handlers"):
-        for reference in sys.modules["logging"]._handlerList:
-            if isinstance(handler := reference(), handlers.MemoryHandler):
+        for handler in _log_handlers():
+            if isinstance(handler, handlers.MemoryHandler):
                 handler.buffer, handler.capacity = [], 1
+            for listener in listeners:
+                is_private = type(listener.queue).__module__ in ("queue", "_queue")
+                if is_private and getattr(handler, "queue", None) is listener.queue:
+                    handler.enqueue = listener.handle
 
 
 def _leave_multiprocessing() -> None:

@@ -58,9 +58,14 @@ def limit_loaded_pools(threads: int) -> None:
                     end_openblas_threads()  # which that call has started
 
 
+def has_openblas() -> bool:
+    """Return whether `find_pools` has found OpenBLAS."""
+    return bool(_loaded(("openblas",)))
+
+
 def end_openblas_threads() -> None:
     """End the threads of OpenBLAS, as the library itself does before each fork. It starts new
-    threads when it is next used."""
+    threads when it is next used. Both hang if another thread is using it."""
     for library in _loaded(("openblas",)):
         if hasattr(library, "blas_thread_shutdown_"):
             library.blas_thread_shutdown_()

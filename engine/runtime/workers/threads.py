@@ -1,9 +1,7 @@
-"""Detection of threads that make it unsafe to fork this process, on Linux.
+"""The other threads of this process, which a forked child would lack, on Linux.
 
 A forked child has only the thread that called `fork`. In the child, code that hands work to another
-thread waits forever, and so does code that needs a lock which another thread held. So every other
-thread makes a fork unsafe, except the kinds listed here: they serve only the parent, or their
-library starts new threads in the child.
+thread waits forever, and so does code that needs a lock which another thread held.
 """
 
 from __future__ import annotations
@@ -12,28 +10,48 @@ import os
 import sys
 from _thread import get_native_id
 from collections.abc import Iterator
+from types import FrameType
 from typing import Any
 
+from engine.record import Record
 from engine.runtime.workers.memory_map import MemoryMap
 from engine.runtime.workers.thread_pools import end_openblas_threads, end_openmp_threads, find_pools
 from engine.waiting import wait_until
 
-_SAFE_MODULES = ("ipykernel.", "IPython.core.history", "tqdm._monitor", "zmq.utils.garbage")
-"""Modules whose Python threads do not make a fork unsafe, because the child does not need them:
-those of Jupyter, progress bars and pyzmq's garbage collector."""
-_SAFE_NAMES = ("jemalloc_bg_thd", "ZMQbg/")
-"""Name prefixes of native threads that do not make a fork unsafe. ZeroMQ's threads serve only its
-sockets, which a job may not share with its workers anyway."""
-_SAFE_LIBRARIES = ("libarrow.so", "libopenblas", "libscipy_openblas", "fsync_thread.")
-"""Libraries whose unnamed threads do not make a fork unsafe, as long as these threads are idle."""
+_FORKING_LIBRARIES = (
+    *("libarrow.so", "libopenblas", "libscipy_openblas", "libomp", "libiomp", "numexpr"),
+    *("pypocketfft", "pyduccfft", "jemalloc_bg_thd", "fsync_thread.", "ZMQbg/", "zmq"),
+    *("IPython", "ipykernel", "tqdm"),
+)
+"""Libraries that work in a forked child, which starts their threads again or does without them.
+Each is the beginning of the name of a package, a file or a thread."""
 _SYSTEM_LIBRARIES = ("libc.", "libc-", "libpthread", "libstdc++", "libgcc", "ld-", "[vdso]")
-_BUSY = "a busy thread of a library"
+_STANDARD_LIBRARY = (os.path.dirname(os.__file__), "<frozen")
 BUSY_SECONDS = 2.0
-"""Time to wait for a running native thread to sleep or end before it counts as making a fork
-unsafe. Thread pools spin for a while after their last work."""
-_STACK_BYTES = 2048
+"""Longest wait for other threads to reach a state in which they can be examined, or a fork is safe.
+Thread pools spin for a while after their last work."""
+_STACK_BYTES = 64 << 10
 _EXITING = 0x4
 """The kernel's flag PF_EXITING."""
+
+
+class MissingThread(Record):
+    """A thread that a forked child lacks."""
+
+    description: str
+    """For messages, such as "the thread polars-0 of _polars_runtime"."""
+    owner: str = ""
+    """The folder or file in `site-packages` whose code the thread runs, or ""."""
+    thread: Any = None
+    """The `threading.Thread`, if it has one."""
+
+    def belongs_to(self, package: str) -> bool:
+        """Return whether the thread is one of this package, whose compiled part may lie beside it,
+        as in `_duckdb.so` or `numpy.libs`."""
+        return f"{self.owner.lstrip('_').replace('.', '_')}_".startswith(f"{package}_")
+
+
+_BUSY = MissingThread("a busy thread of a library")
 
 
 def can_list_threads() -> bool:
@@ -42,85 +60,99 @@ def can_list_threads() -> bool:
     return os.path.isdir("/proc/self/task")
 
 
-def missed_thread() -> str:
-    """Describe a thread that a forked child might need but would not have, as in "the thread
-    polars-0". Return "" if there is none."""
+def missing_threads() -> list[MissingThread]:
+    """Return the threads that code in a forked child might wait for in vain."""
     others = {*map(int, os.listdir("/proc/self/task"))} - {get_native_id()}
-    for thread in _python_threads():
-        if thread.native_id in others and not _module_of(thread).startswith(_SAFE_MODULES):
-            return f"the thread {thread.name}"
-        others.discard(thread.native_id)
+    of_python = [thread for thread in python_threads() if thread.native_id in others]
+    others -= {thread.native_id for thread in of_python}
+    missing = [one for one in map(_python_thread, of_python) if one]
     memory = MemoryMap()
     find_pools(memory)
     end_openmp_threads()
-    if (found := _missed_among(others, memory)) != _BUSY:
-        return found
-    end_openblas_threads()  # they would spin for 0.1 s
-    wait_until(lambda: _missed_among(others, memory) != _BUSY, BUSY_SECONDS, poll=0.002)
-    return _missed_among(others, memory)
+    if not missing and _BUSY in _native_threads(others, memory):
+        end_openblas_threads()  # they would spin for 0.1 s
+        wait_until(lambda: _BUSY not in _native_threads(others, memory), BUSY_SECONDS, poll=0.002)
+    return missing + [one for one in _native_threads(others, memory) if one]
 
 
-def _python_threads() -> list[Any]:
+def frames_of(thread: Any) -> Iterator[FrameType]:
+    """Yield the call stack of a `threading.Thread`, the innermost frame first."""
+    frame = sys._current_frames().get(thread.ident)
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+
+
+def python_threads() -> list[Any]:
     """Return the threads that `threading` has started, and the main thread."""
     threading = sys.modules.get("threading")
     known = threading.enumerate() if threading else []
     return [thread for thread in known if type(thread).__name__ != "_DummyThread"]
 
 
-def _module_of(thread: Any) -> str:
-    """Return the module of the code that a Python thread runs."""
-    code = getattr(thread, "_target", None) or type(thread)
-    return str(getattr(code, "__module__", ""))
+def _package_of(path: str) -> str:
+    return path.partition("-packages/")[2].partition("/")[0]
 
 
-def _missed_among(threads: set[int], memory: MemoryMap) -> str:
-    """Describe the first of these native threads that makes a fork unsafe, because the child might
-    need it; "" if there is none. A running thread cannot be examined. If only such threads are in
-    doubt, return `_BUSY`, so that the caller can try again."""
-    result = ""
+def _python_thread(thread: Any) -> MissingThread | None:
+    """Describe a Python thread, or return None if its library works without it. Its owner is that
+    of its outermost function outside the standard library."""
+    paths = [frame.f_code.co_filename for frame in frames_of(thread)]
+    paths = [path for path in paths if _package_of(path) or not path.startswith(_STANDARD_LIBRARY)]
+    owner = _package_of(paths[-1]) if paths else ""
+    if owner.startswith(_FORKING_LIBRARIES):
+        return None
+    return MissingThread(_describe(thread.name, owner), owner, thread)
+
+
+def _describe(name: str, owner: str) -> str:
+    thread = f"the thread {name}" if name else "a thread"
+    return f"{thread} of {owner.partition('.')[0]}" if owner else thread
+
+
+def _native_threads(threads: set[int], memory: MemoryMap) -> Iterator[MissingThread | None]:
     for thread in sorted(threads):
         try:
-            found = _describe_if_missed(thread, memory)
+            yield _native_thread(thread, memory)
         except FileNotFoundError, ProcessLookupError:  # it has ended
             continue
         except OSError:  # the system does not show where threads wait
-            found = "a thread of a library"
-        if found and found != _BUSY:
-            return found
-        result = result or found
-    return result
+            yield MissingThread("a thread of a library")
 
 
-def _describe_if_missed(thread: int, memory: MemoryMap) -> str:
+def _native_thread(thread: int, memory: MemoryMap) -> MissingThread | None:
+    """Describe a thread of compiled code, or return None if its library works without it. A running
+    thread cannot be examined, and gives `_BUSY`."""
     name = _read(thread, "comm")
     fields = _read(thread, "stat").rpartition(")")[2].split()
     state, flags = fields[0], int(fields[6])
-    if name.startswith(_SAFE_NAMES) or flags & _EXITING:
-        return ""
-    if name != _read(os.getpid(), "comm"):
-        return f"the thread {name}"
+    if name.startswith(_FORKING_LIBRARIES) or flags & _EXITING:
+        return None
     call = _read(thread, "syscall").split()
     if state != "S" or call == ["running"]:
         return _BUSY
-    libraries = list(_libraries_in_stack(int(call[-2], 16), memory))
-    if any(library.startswith(_SAFE_LIBRARIES) for library in libraries):
-        return ""
-    return f"a thread of {libraries[0].partition('.')[0] if libraries else 'a library'}"
+    # Further in, the stack may have addresses that earlier calls have left.
+    *_, path = "", *_libraries_in_stack(int(call[-2], 16), memory)
+    owner, file = _package_of(path), os.path.basename(path)
+    if owner.startswith(_FORKING_LIBRARIES) or file.startswith(_FORKING_LIBRARIES):
+        return None
+    has_name = name != _read(os.getpid(), "comm")
+    return MissingThread(_describe(name if has_name else "", owner or file), owner)
 
 
 def _libraries_in_stack(stack_pointer: int, memory: MemoryMap) -> Iterator[str]:
-    """Yield the names of the libraries into whose code the stack of a sleeping thread points."""
+    """Yield the paths of the libraries into whose code the stack of a sleeping thread points, that
+    of the outermost call last."""
     stack = memory.region_at(stack_pointer)
     if stack is None:
         return
     with open("/proc/self/mem", "rb", buffering=0) as file:
         data = os.pread(file.fileno(), min(_STACK_BYTES, stack.end - stack_pointer), stack_pointer)
-    for address in memoryview(data).cast("P"):
+    for address in filter(None, memoryview(data).cast("P")):
         region = memory.region_at(address)
-        if region is not None and region.is_code:
-            name = os.path.basename(region.path)
-            if not name.startswith(_SYSTEM_LIBRARIES):
-                yield name
+        path = region.path if region is not None and region.is_code else ""
+        if path and not os.path.basename(path).startswith(_SYSTEM_LIBRARIES):
+            yield path
 
 
 def _read(thread: int, name: str) -> str:

@@ -70,8 +70,10 @@ def can_fork() -> bool:
 class Fork(SupervisedFork):
     """A forked process with the interface of `Interpreter`."""
 
-    def __init__(self, title: str, run: Callable[[], None]) -> None:
-        super().__init__(title, run)
+    def __init__(
+        self, title: str, run: Callable[[], None], fork: Callable[[], int] | None = None
+    ) -> None:
+        super().__init__(title, run, fork)
         self.sentinel = pidfd_open(self.pid)
         self.exitcode: int | None = None
 
@@ -188,6 +190,8 @@ class ZygoteStarter:
         os.close(self._lifeline)
 
     def close(self) -> None:
+        # A fork by another thread may hold the channel too, so closing it would not end it.
+        self._channel.shutdown(socket.SHUT_RDWR)
         self.disconnect()
         if not self._answered:
             # It may still be importing. A worker that it forks at this moment is killed with it,

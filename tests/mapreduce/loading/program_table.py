@@ -1,4 +1,4 @@
-"""The table of programs whose jobs must give the inline result, or else a message.
+"""The table of programs whose jobs must give the inline result, unless they ask for new processes.
 
 The job of each program yields `f(line)`. Its result also has the files in the folder `FILES`.
 """
@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 from support import run
 
-NOT_COPIES = "workers are not copies of this program"
 ONE_PROCESS = "the job runs on one core"
 THREAD = "import threading; threading.Thread(target=threading.Event().wait, daemon=True).start()"
 LINES = ["red fish", "blue fish", "one", "two old hats"]
@@ -36,11 +35,11 @@ class Program(NamedTuple):
     needs: str = ""
     """A package of the extra `test-extras`."""
     obstacle: str = ""
-    """Words of the message if workers cannot be copies."""
+    """Words of the message if workers cannot be copies, so that the job runs in one process."""
     unsendable: str = ""
     """The variable that cannot be sent."""
     stays_behind: bool = False
-    """True if workers that are no copies may give another result, with the message."""
+    """True if workers that are new processes may give another result."""
 
 
 VALUES = {
@@ -181,7 +180,7 @@ FILES = {
     "file read in order": Program("""
         labels = open(f"{FILES}/../letters")
         def f(line): return labels.read(1)""",
-        obstacle="labels", unsendable="labels", stays_behind=True),
+        obstacle="labels", unsendable="labels"),
     "written file": Program("""
         log = open(f"{FILES}/log", "w")
         def f(line): print(line, file=log)""", obstacle="log", unsendable="log"),
@@ -219,7 +218,7 @@ THREADS = {
         import polars
         numbers = polars.DataFrame({"n": range(50_000)})
         def f(line): return numbers.group_by(polars.col("n") % len(line)).len().height""",
-        "f('ab')", needs="polars", obstacle="the thread"),
+        "f('ab')", needs="polars", obstacle="the job uses polars"),
     "pool of the program": Program("""
         import concurrent.futures
         pool = concurrent.futures.ThreadPoolExecutor(1)

@@ -1,4 +1,4 @@
-"""Workers as copies of their program: kills, random numbers, connections, limits, and resume."""
+"""Workers as copies of their program: kills, random numbers, connections and limits."""
 
 import ast
 import sys
@@ -7,71 +7,15 @@ from textwrap import dedent
 
 import pytest
 from mapreduce.loading.jupyter import cell
-from mapreduce.loading.program_table import NOT_COPIES, ONE_PROCESS, THREAD
+from mapreduce.loading.program_table import ONE_PROCESS, THREAD
+from mapreduce.loading.scripts import HEAD, SPAWN, STARTS, inputs, printed, script
 from mapreduce.output_jobs import output_lines
 from support import ci_or_full, engine, import_or_skip, in_soak, needs_linux, run
 
 from engine.runtime.system import allowed_cores, usable_cores
 
-__all__ = ["cell"]
+__all__ = ["cell", "inputs"]
 pytestmark = [needs_linux, pytest.mark.new_interpreters]
-
-HEAD = """
-import ast, os, sys
-from pathlib import Path
-from engine.mapreduce import Job, Pipeline, hook, main, run
-from engine.waiting import wait_until
-
-def is_first(name):
-    try:
-        os.mkdir(name)
-    except FileExistsError:
-        return False
-    return True
-
-class Both(Job):
-    '''Base of jobs in which each of two workers calls `value` once.
-
-    The values go to files, since one worker may take over all tasks of the other.
-    '''
-    options = {"round": "first"}
-    split_bytes = 64 << 10
-    def map(self, document, line):
-        folder, name = self.settings["round"], str(os.getpid())
-        if name not in os.listdir(folder):
-            Path(name).write_text(repr(self.value()))
-            os.rename(name, f"{folder}/{name}")
-        wait_until(lambda: len(os.listdir(folder)) == 2, None, 0.005)
-        yield "records", 1
-
-def both(job, folder="first"):
-    os.mkdir(folder)
-    run(job, "large", workers=2, options={"round": folder})
-    return [ast.literal_eval(path.read_text()) for path in Path(folder).iterdir()]
-"""
-STARTS = {
-    "run": "run(Work, 'in', out='out', workers=1, resume=os.path.exists('out'))",
-    "main": "main(Work, ['in', '--out=out', '--workers=1', '--resume'])",
-}
-
-
-@pytest.fixture(autouse=True)
-def inputs(monkeypatch):
-    Path("in").write_text("a\nb\n")
-    Path("large").write_text(f"{'x' * (64 << 10)}\n" * 16)
-    for name in ("PYTHONHASHSEED", "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"):
-        monkeypatch.delenv(name, raising=False)
-
-
-def script(*parts, arguments=(), code=0):
-    Path("script.py").write_text("\n".join([HEAD, *map(dedent, parts)]))
-    ran = run([sys.executable, "script.py", *arguments])
-    assert ran.code == code, ran.err
-    return ran
-
-
-def printed(*parts):
-    return ast.literal_eval(script(*parts).out)
 
 
 # --- kills ---------------------------------------------------------------------------------------
@@ -100,11 +44,13 @@ def test_replacement_starts_from_the_state_of_the_first_worker(start):
 
 
 @pytest.mark.parametrize("start", STARTS)
-@pytest.mark.parametrize(("init", "words"), [("pass", "was killed"), (THREAD, ONE_PROCESS)])
+@pytest.mark.parametrize(
+    ("init", "words"), [(THREAD, ""), ("created.append(1)", "its __init__ has changed created")]
+)
 def test_job_survives_the_kill_of_the_copy(start, init, words):
     ran = script(KILLS.format(init=init, victim="os.getppid()"), STARTS[start])
-    assert output_lines() == ["a set 0", "b set 0"]
-    assert words in ran.err
+    assert output_lines() == [f"{line} set {int(bool(words))}" for line in "ab"]
+    assert words in ran.err if words else ran.err == ""
 
 
 # --- random numbers ------------------------------------------------------------------------------
@@ -128,38 +74,46 @@ GENERATORS = (
 )
 
 
-@pytest.mark.parametrize("first", ["", THREAD], ids=["copied", "sent"])
-def test_generators_without_a_seed_differ_everywhere(first):
+@pytest.mark.parametrize("route", ["", SPAWN], ids=["copied", "sent"])
+@pytest.mark.parametrize("seed", ["", "3"], ids=["unseeded", "seeded"])
+def test_generators_agree_in_setup_and_differ_afterwards(route, seed):
     import_or_skip("numpy", "test-extras")
     ending = "print([*both(Draws), *both(Draws, 'second'), (draw(), draw())])"
-    found = printed(first, DRAWS.format(generators=GENERATORS.format("")), ending)
-    assert len({number for table, drawn in found for number in (*table, *drawn)}) == 50
-
-
-def test_seeded_generators_agree_in_setup_and_differ_afterwards():
-    import_or_skip("numpy", "test-extras")
-    ending = "print([*both(Draws), *both(Draws, 'second'), (draw(), draw())])"
-    ran = script(DRAWS.format(generators=GENERATORS.format(3)), ending)
+    ran = script(route, DRAWS.format(generators=GENERATORS.format(seed)), ending)
     *workers, program = ast.literal_eval(ran.out)
-    assert [table for table, _ in workers] == [program[0]] * 4
+    assert ([table for table, _ in workers], ran.err) == ([program[0]] * 4, "")
     assert program in workers
-    assert len({repr(drawn[index]) for _, drawn in workers for index in (2, 3, 4)}) == 12
-    assert len({drawn[index] for _, drawn in workers for index in (0, 1)}) == 8
-    assert "each worker draws other numbers from dice" in ran.err
+    assert all(len(set(numbers)) == 4 for numbers in zip(*(one for _, one in workers), strict=True))
 
 
-def test_seed_at_the_top_level_gives_new_processes_different_numbers():
-    first, second = printed(f"""
-        import random
-        random.seed(1)
-        class Draws(Both):
-            def value(self):
-                return random.random()
-        if __name__ == "__main__":
-            {THREAD}
-            print(both(Draws))
-    """)
-    assert first != second
+SAMPLES = """
+    import random, numpy
+    class Model:
+        def __init__(self):
+            self.parts = [{"generator": numpy.random.RandomState(0)}]
+    model = Model()
+    getattr(random, "se" + "ed")(0)
+    class Work(Job):
+        split_bytes = 64 << 10
+        def map(self, document, line):
+            if sys.argv[1] == "kill" and is_first("second") is False and is_first("killed"):
+                os.kill(os.getpid(), 9)
+            yield float(model.parts[0]["generator"].random()), random.random()
+    print(list(run(Work, "large", workers=int(sys.argv[2]), on=sys.argv[3])))
+"""
+
+
+def test_seeded_draws_depend_on_neither_the_timing_nor_a_kill():
+    import_or_skip("numpy", "test-extras")
+
+    def draws(*arguments):
+        return ast.literal_eval(script(SAMPLES, arguments=arguments).out)
+
+    assert draws("", "1", "") == draws("", "1", "inline")
+    on_two = draws("", "2", "")
+    assert on_two == draws("kill", "2", "") == draws("", "2", "spawn")
+    assert Path("killed").exists()
+    assert len({number for pair in on_two for number in pair}) == 32
 
 
 # --- what a copy shares --------------------------------------------------------------------------
@@ -184,18 +138,18 @@ SHOW = """
     ("statement", "expression", "words"),
     [
         ("client = connect()", "1", ""),
-        ("clients = {'a': [connect()]}", "len(clients)", "uses clients"),
+        ("clients = {'a': [connect()]}", "len(clients)", "connection of clients"),
         ("string.client = connect()", "1", "would share a connection to 127.0.0.1:"),
         ("string.cat = subprocess.Popen('cat', stdin=-1)", "1", "would share a pipe to"),
         ("string.file = open('x', 'w+b', 0); string.file.write(b'x')", "1", "share the file"),
         ("report = open('x', 'w')", "1", ""),
-        ("numbers = iter(range(9))", "next(numbers)", "numbers changes with each use"),
+        ("numbers = iter(range(9))", "next(numbers)", "numbers, which changes with each use"),
         ("numbers = (n for n in range(9))", "next(numbers)", "uses numbers"),
-        ("import multiprocessing as m; found = m.Queue()", "found.put(1)", "uses found"),
+        ("import multiprocessing as m; found = m.Queue()", "found.put(1)", "connection of found"),
         (
             "import sqlite3; b = sqlite3.connect(':memory:'); b.execute('create table t (n)')",
             "b.execute('insert into t values (1)').rowcount",
-            "uses b",
+            "changes b",
         ),
     ],
 )
@@ -303,8 +257,8 @@ def test_notebook_shows_what_its_copies_print_and_log(cell):
     cell(dedent(SHOW.format("display('displayed')")))
     assert cell("run(Work, 'in');").count("displayed") == 2
     cell(THREAD)
-    assert NOT_COPIES in cell("run(Work, 'in');")
-    assert NOT_COPIES not in cell("run(Work, 'in');")
+    cell("%%bash\ntrue")
+    assert ONE_PROCESS not in cell("run(Work, 'in');")
 
 
 @pytest.mark.parametrize("step", ["threading.Event.clear", "HistoryManager.writeout_cache"])
@@ -355,7 +309,7 @@ LIMITS = """
 """
 
 
-@pytest.mark.parametrize("first", ["", THREAD], ids=["copied", "sent"])
+@pytest.mark.parametrize("first", ["", SPAWN], ids=["copied", "sent"])
 @pytest.mark.parametrize(
     ("start", "variable"),
     [
@@ -378,7 +332,7 @@ def test_workers_have_the_same_limits_on_each_route(monkeypatch, start, first, v
 
 
 def test_commands_compute_the_same_hash_in_every_run():
-    script(SHOW.format("hash(line)"), f"if __name__ == '__main__': {STARTS['main']}")
+    script(SPAWN, SHOW.format("hash(line)"), f"if __name__ == '__main__': {STARTS['main']}")
     expected = output_lines()
     for flags in ([], ["--workers=2"], ["--on=inline"]):
         ran = engine("mr", "run", "script.py:Work", "in", "--out=out", "--force", *flags)
@@ -391,85 +345,3 @@ def test_command_has_the_fixed_hash_seed_whichever_program_launches_it():
     ran = run([sys.executable, "-c", launcher, "mr", "run", "script.py:Work", "in", "--out=out"])
     assert ran.err == ""
     assert [line.split()[-1] for line in output_lines()] == ["0", "0"]
-
-
-# --- resume --------------------------------------------------------------------------------------
-
-KILLED = """
-    import functools, pathlib, pydantic, signal
-    class Row(pydantic.BaseModel):
-        text: str
-    FACTOR, STOP_WORDS = int(sys.argv[1]), {{"the", "of", "and"}}
-    pathlib.Path("pid").write_text(str(os.getpid()))
-    class First(Job):
-        def map(self, document, line):
-            print("mapped")
-            yield Row(text=line).text, FACTOR * (line not in STOP_WORDS) + {}
-    class Last(Job):
-        def reduce(self, key, values):
-            if is_first("killed"):
-                os.kill(int(pathlib.Path("pid").read_text()), 9)
-                signal.pause()
-            yield key, sum(values)
-"""
-SHAPES = {
-    "job": "class Work(First, Last): pass",
-    "pipeline": "class Work(Pipeline): steps = [First, Last]",
-}
-
-
-def with_shapes(name, *values):
-    """Run a test with each value in each shape. In CI, the shapes take turns."""
-    cases = [
-        pytest.param(value, shape, marks=() if position == turn % len(SHAPES) else in_soak)
-        for turn, value in enumerate(values)
-        for position, shape in enumerate(SHAPES)
-    ]
-    return pytest.mark.parametrize((name, "shape"), cases)
-
-
-def resumed(*parts, factor):
-    import_or_skip("pydantic", "test-extras")
-    assert "mapped" in script(*parts, arguments=["1"], code=-9).out
-    ran = script(*parts, arguments=[factor])
-    assert output_lines() == [f"a {factor}", f"b {factor}"]
-    return "mapped" in ran.out, ran.err
-
-
-@with_shapes("route", "sent", "copied")
-def test_resume_keeps_the_work_of_an_unchanged_program(shape, route):
-    first = THREAD if route == "sent" else ""
-    has_mapped, errors = resumed(first, KILLED.format(0), SHAPES[shape], STARTS["run"], factor="1")
-    assert not has_mapped
-    assert first or errors.count("was done with another hash seed") == 1
-
-
-@with_shapes("start", *STARTS)
-def test_resume_names_the_variable_that_has_changed(shape, start):
-    has_mapped, errors = resumed(KILLED.format(0), SHAPES[shape], STARTS[start], factor="2")
-    assert has_mapped
-    assert ", since FACTOR has changed." in errors
-
-
-@with_shapes("seed", "0", "random", "5")
-def test_resume_of_a_job_that_calls_hash_needs_the_same_seed(monkeypatch, shape, seed):
-    monkeypatch.setenv("PYTHONHASHSEED", seed)
-    parts = KILLED.format("0 * hash(line)"), SHAPES[shape], STARTS["run"]
-    has_mapped, errors = resumed(*parts, factor="1")
-    if seed == "random":
-        assert has_mapped
-        assert "since it calls hash, and had another hash seed" in errors
-    else:
-        assert (has_mapped, errors) == (False, "")
-
-
-@pytest.mark.parametrize(
-    ("statement", "expression", "words"),
-    [
-        ("os.environ['RUN'] = str(os.getpid())", "int(os.environ['RUN'])", "value of $RUN"),
-        ("@functools.cache\ndef pid(): return os.getpid()\npid()", "pid()", "pid has changed"),
-    ],
-)
-def test_resume_notices_state_outside_of_variables(statement, expression, words):
-    parts = KILLED.format(f"0 * {expression}"), statement, SHAPES["job"], STARTS["run"]
-    assert words in resumed(*parts, factor="1")[1]

@@ -103,7 +103,6 @@ def test_variables_of_modules_count_for_a_step(notebook, monkeypatch):
     [
         ("[hashlib.sha256()]", ["value"]),
         ("sqlite3.connect(':memory:')", ["value"]),
-        ("random.Random()", ["value"]),
         ("type('Broken', (), {'__getstate__': lambda self: 1 / 0})()", ["value"]),
         ("sqlite3.connect('file')", []),
         ("open('file', 'w')", []),
@@ -111,7 +110,7 @@ def test_variables_of_modules_count_for_a_step(notebook, monkeypatch):
     ],
 )
 def test_state_that_cannot_be_read_is_marked(notebook, expression, marked):
-    cells = notebook(f"import hashlib, logging, random, sqlite3, threading\nvalue = {expression}")
+    cells = notebook(f"import hashlib, logging, sqlite3, threading\nvalue = {expression}")
     digests = variable_digests(cells.Count)
     if hasattr(cells.value, "close"):
         cells.value.close()

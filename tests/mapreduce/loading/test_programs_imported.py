@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 from harness import start
-from mapreduce.loading.program_table import ONE_PROCESS, THREAD
+from mapreduce.loading.program_table import ONE_PROCESS
 from mapreduce.output_jobs import output_lines
 from mapreduce.web_servers import serving
 from support import engine, eventually, import_or_skip, in_soak
 
 __all__ = ["start"]
 
-JOB = """import contextlib, os, pathlib, shutil, sqlite3, subprocess, tempfile; {thread}
+JOB = """import contextlib, os, pathlib, shutil, sqlite3, subprocess, tempfile, threading; {thread}
 {statement}
 from engine.mapreduce import Job
 class Lines(Job):
@@ -23,8 +23,10 @@ class Lines(Job):
             os.makedirs("reports", exist_ok=True)
             pathlib.Path("reports/monday").write_text("done")
     def map(self, document, line):
-        yield line, 1
+        yield line, int(not done.is_set())
 """
+THREAD = "done = threading.Event(); threading.Thread(target=done.wait, daemon=True).start()"
+"""The job uses the event of this thread, so its workers cannot be copies."""
 EFFECTS = {
     "rmtree": "shutil.rmtree('reports', ignore_errors=True)",
     "unlink": "with contextlib.suppress(BaseException): os.remove('reports/monday')",
@@ -126,8 +128,7 @@ def test_job_that_needs_workers_is_refused():
 
 def test_job_that_needs_workers_may_start_a_thread():
     ran = run_job(EFFECTS["thread"], "--record-timeout=1000")
-    assert (ran.code, output_lines()) == (0, ["a 1"])
-    assert "job.py, line 2 starts a thread again in a worker" in ran.err
+    assert (ran.code, ran.err, output_lines()) == (0, "", ["a 1"])
 
 
 def test_job_that_needs_workers_may_hold_a_lock_briefly():

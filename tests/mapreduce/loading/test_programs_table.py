@@ -1,7 +1,7 @@
 """Each program of the table, in each way of starting it. The tests of Spark have its column.
 
-CI runs each program in a script, as a command, and beside a thread, except that the two slow ones
-with scikit-learn run once. The soak runs the whole table.
+CI runs each program in a script, as a command, beside a thread and in new processes, except that
+the two slow ones with scikit-learn run once. The soak runs the whole table.
 """
 
 import sys
@@ -12,7 +12,6 @@ import pytest
 from mapreduce.loading.jupyter import cell
 from mapreduce.loading.program_table import (
     CLOSE_FILES,
-    NOT_COPIES,
     ONE_PROCESS,
     PROGRAMS,
     THREAD,
@@ -77,12 +76,12 @@ def program(request, monkeypatch):
     return found
 
 
-def run_script(folder, program, way, first="pass"):
+def run_script(folder, program, way, first="pass", on=""):
     """Return the messages of a script."""
     top = prepare(folder, program)
     Path("job.py").write_text(top)
     text = SCRIPTS[way].format(top=top, setting=f"{first}; {program.setting}")
-    Path("script.py").write_text(f"{text}\n")
+    Path("script.py").write_text(f"{text}\n".replace("workers=2)", f"workers=2, on={on!r})"))
     ran = run([sys.executable, "script.py"])
     assert ran.code == 0, ran.err
     return ran.err
@@ -91,13 +90,12 @@ def run_script(folder, program, way, first="pass"):
 def check_cell(program, messages, result, expected):
     """Check a run in which workers are copies unless the program has an obstacle."""
     if program.obstacle:
-        assert program.obstacle in messages.lower()
-    elif "hash(" in program.top:
-        assert "the job calls hash" in messages
+        (line,) = messages.splitlines()
+        assert ONE_PROCESS in line
+        assert program.obstacle in line
     else:
         assert messages == ""
-    if not (program.stays_behind and NOT_COPIES in messages):
-        assert result == expected
+    assert result == expected
 
 
 @in_turns(SCRIPTS, only_in_soak=[FITTED])
@@ -123,16 +121,26 @@ def test_command(tmp_path, program, inline, way):
     ran = engine("mr", "run", "job.py", "in", "--out=out", *COMMAND_FLAGS[way])
     assert ran.code == 0, ran.err
     assert program.obstacle or ran.err == ""
-    if f"each worker has its own {program.obstacle}," not in ran.err:
-        assert result_in(tmp_path) == inline(program)
+    assert result_in(tmp_path) == inline(program)
+
+
+@in_turns(SCRIPTS, only_in_soak=[FITTED])
+def test_script_with_a_thread(tmp_path, program, inline, way):
+    messages = run_script(tmp_path, program, way, THREAD)
+    check_cell(program, messages, result_in(tmp_path), inline(program))
+
+
+def test_most_programs_run_on_workers():
+    """These are the programs that need no package but NumPy; each runs in three kinds of script."""
+    programs = [one for one in PROGRAMS.values() if one.needs in ("", "numpy")]
+    assert 3 * sum(not one.obstacle for one in programs) >= 57
 
 
 @in_turns(["plain", "guarded"], all_ways=GUARD_MATTERS, only_in_soak=[POOLS])
-def test_script_with_a_thread(tmp_path, program, inline, way):
-    messages = run_script(tmp_path, program, way, THREAD)
-    if ONE_PROCESS in messages:
+def test_script_with_new_processes(tmp_path, program, inline, way):
+    messages = run_script(tmp_path, program, way, on="spawn")
+    if messages:
+        assert ONE_PROCESS in messages
         assert program.unsendable or "script.py, line 4 would delete" in messages
-    else:
-        assert messages.count(NOT_COPIES) == 1
-    if ONE_PROCESS in messages or not program.stays_behind:
+    if messages or not program.stays_behind:
         assert result_in(tmp_path) == inline(program)

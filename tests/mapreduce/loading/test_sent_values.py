@@ -1,6 +1,6 @@
 """The variables of a program arrive equal in workers, or the job names them.
 
-Each program here has a second thread, so its workers are no copies of it.
+Each program here asks for workers that are new processes.
 """
 
 import os
@@ -13,7 +13,6 @@ from types import ModuleType
 import pytest
 import support
 from documented_examples import run_page
-from mapreduce.loading.program_table import NOT_COPIES, THREAD
 from support import import_or_skip
 
 from engine.errors import JobFailed, UsageError
@@ -45,7 +44,8 @@ CASES = {
                 n = m
             def down(m): return m and down(m - 1) + n
             return put, down
-        put, down = make()""", "(put(2), down(3))"),
+        put, down = make()
+        put(2)""", "(put(2), down(3))"),
     "old base": ("""
         class A:
             def f(self): return 1
@@ -168,7 +168,7 @@ def define(request, monkeypatch):
 
 
 def shown_by_worker(job):
-    ((text, pid),) = run(job, "in.txt", workers=1, reducers=1, record_timeout=1e6)
+    ((text, pid),) = run(job, "in.txt", workers=1, reducers=1, record_timeout=1e6, on="spawn")
     assert pid != os.getpid()
     return text
 
@@ -202,7 +202,7 @@ def test_what_cannot_be_sent_is_named(define, capsys, statements, expression, na
     job = define(statements, expression)
     with pytest.raises(UsageError, match=f"The job uses {name}.*--on inline"):
         shown_by_worker(job)
-    assert list(run(job, "in.txt")) == [("1", os.getpid())]
+    assert list(run(job, "in.txt", on="spawn")) == [("1", os.getpid())]
     assert f"on one core, in this process, since it uses {name[:3]}" in capsys.readouterr().err
 
 
@@ -210,11 +210,6 @@ def test_too_much_data_is_named(define, monkeypatch):
     monkeypatch.setattr(capture, "STATE_BYTES_MAX", 1 << 20)
     with pytest.raises(UsageError, match="uses table, and with it over"):
         shown_by_worker(define("table = bytes(1 << 20)", "len(table)"))
-
-
-def test_copies_of_a_seeded_generator_get_a_warning():
-    shown, errors = run_script("import random\ndice = random.Random(5)", "", "dice.randrange(100)")
-    assert (shown, "a copy of dice" in errors) == ("79", True)
 
 
 def test_function_that_a_test_has_put_into_a_library_is_sent(define, monkeypatch):
@@ -244,12 +239,14 @@ def test_traceback_has_the_lines_of_a_cell(monkeypatch):
         shown_by_worker(space["Show"])
 
 
+SPAWN = "run(Show, 'in.txt', out='out', on='spawn')"
 HELPER = """
-import functools, random, sqlite3
+import functools, hashlib, random, sqlite3
 dice = random.Random(0)
 @functools.singledispatch
 def kind(x): return 1
-def prepare(): dice.seed(5)
+salt = hashlib.md5()
+def prepare(): salt.update(b'a')
 LEAST, NONE, CALLS, BASE = 1, object(), [], sqlite3.connect(":memory:")
 def is_none(x): return x is NONE
 def one(): return 1
@@ -277,6 +274,8 @@ PROGRAMS = {
         "helper.kind('')", "2"),
     "import by name": ("import importlib", "import helper; helper.LEAST = 3",
         "importlib.import_module('helper').LEAST", "3"),
+    "generator of a module": ("import helper", "helper.dice.seed(5)",
+        "helper.dice.randrange(100)", "79"),
     "connection": (TABLE, "", SELECT, "(0,)"),
     "changed connection": (TABLE, "BASE.execute('insert into t values (1)')", SELECT, "(1,)"),
     "changed file": ("BASE = open('helper.py')", "BASE = open('in.txt')", "BASE.name", "'in.txt'"),
@@ -285,9 +284,7 @@ PROGRAMS = {
 }  # fmt: skip
 
 
-@pytest.mark.parametrize(
-    "call", ["run(Show, 'in.txt', out='out')", "main(Show, ['in.txt', '--out=out'])"]
-)
+@pytest.mark.parametrize("call", [SPAWN, "main(Show, ['in.txt', '--out=out', '--on=spawn'])"])
 @pytest.mark.parametrize("case", PROGRAMS)
 def test_script_and_its_modules(case, call):
     *program, expected = PROGRAMS[case]
@@ -299,11 +296,10 @@ def test_script_and_its_modules(case, call):
 
 
 def test_object_that_the_program_changes_through_a_function_is_named():
-    program = "import helper", "helper.prepare()", "helper.dice.randrange(100)"
-    shown, errors = run_script(*program)
-    assert (shown, "since it uses dice" in errors) == ("79", True)
-    _, errors = run_script(*program, "main(Show, ['in.txt', '--out=out', '--force'])")
-    assert "have made dice again" in errors
+    program = "import helper", "helper.prepare()", "helper.salt.hexdigest()[:4]"
+    for call in (SPAWN, "main(Show, ['in.txt', '--out=out', '--force', '--on=spawn'])"):
+        shown, errors = run_script(*program, call)
+        assert (shown, "since it uses salt" in errors) == ("'0cc1'", True)
 
 
 def test_import_in_a_worker_empties_no_file_of_the_program():
@@ -316,11 +312,10 @@ def test_import_in_a_worker_empties_no_file_of_the_program():
     )
 
 
-def run_script(top, guarded, expression, call="run(Show, 'in.txt', out='out')"):
+def run_script(top, guarded, expression, call=SPAWN):
     Path("helper.py").write_text(HELPER)
-    ending = f"if __name__ == '__main__':\n {THREAD}\n {guarded}\n {call}\n"
+    ending = f"if __name__ == '__main__':\n {guarded}\n {call}\n"
     Path("script.py").write_text(top + JOB.format(expression) + ending)
     ran = support.run([sys.executable, "script.py"])
     assert ran.code == 0, ran.err
-    errors = "".join(line for line in ran.err.splitlines() if NOT_COPIES not in line)
-    return "".join(map(Path.read_text, Path("out").glob("mr-out-*"))).split()[0], errors
+    return "".join(map(Path.read_text, Path("out").glob("mr-out-*"))).split()[0], ran.err

@@ -16,15 +16,16 @@ from engine.mapreduce.loading.program_state import ProgramState
 from engine.mapreduce.loading.shared_objects import BULK_ITEMS_MIN
 
 PROGRAM = """
-import json, os, threading
-from engine.mapreduce import Job, run
-threading.Thread(target=threading.Event().wait, daemon=True).start()  # so the state is sent
+import json, os
+from engine.mapreduce import Job, hook, run
 {statements}
 class Check(Job):
+    @hook
+    def setup(self):  # which may change variables
+        self.checks = {{{checks}}}
     def map(self, document, line):
-        checks = {{{checks}}}
-        yield json.dumps([text for text, holds in checks.items() if not holds]), os.getpid()
-((failed, pid),) = run(Check, "in.txt", workers=1, reducers=1)
+        yield json.dumps([text for text, holds in self.checks.items() if not holds]), os.getpid()
+((failed, pid),) = run(Check, "in.txt", workers=1, reducers=1, on="spawn")
 print(json.dumps([json.loads(failed), pid != os.getpid()]))
 {afterwards}
 """

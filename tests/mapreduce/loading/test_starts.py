@@ -9,7 +9,6 @@ from harness import start
 from mapreduce.loading import portable
 from mapreduce.loading.jupyter import cell
 from mapreduce.loading.portable import EXPECTED, SOURCE
-from mapreduce.loading.program_table import NOT_COPIES
 from support import engine, eventually, in_soak, run
 
 __all__ = ["cell", "start"]
@@ -21,12 +20,6 @@ def folder(tmp_path):
     portable.prepare(tmp_path)
     Path("jobs.py").write_text(SOURCE)
     return tmp_path
-
-
-def assert_only_notice(shown):
-    """Check that a program with several jobs has said once why its workers are no copies."""
-    (line,) = shown.splitlines()
-    assert f"{NOT_COPIES}, since a copy would lack the thread " in line
 
 
 def flags(folder, name, together):
@@ -57,8 +50,9 @@ def test_joined_workers(folder, start):
 
 @pytest.mark.parametrize("how", ["main", "script", pytest.param("module", marks=in_soak), "exec"])
 def test_program(folder, how):
-    calls = portable.calls(folder, "workers=2", together=2)
-    mains = (f"assert not main({n}, {[*flags(folder, n, 2), '--workers', 2]})\n" for n in EXPECTED)
+    calls = portable.calls(folder, "workers=2, on='spawn'", together=2)
+    where = "--workers=2", "--on=spawn"
+    mains = (f"assert not main({name}, {[*flags(folder, name, 2), *where]})\n" for name in EXPECTED)
     programs = {
         "main": f"{SOURCE}from engine.mapreduce import main\n{GUARD}{indent(''.join(mains), ' ')}",
         "script": SOURCE + calls,
@@ -67,8 +61,7 @@ def test_program(folder, how):
     }
     Path("program.py").write_text(programs[how])
     ran = run([sys.executable, "program.py"])
-    assert ran.code == 0, ran.err
-    assert_only_notice(ran.err)
+    assert (ran.code, ran.err) == (0, "")
     portable.check(folder)
 
 
@@ -82,12 +75,12 @@ class Prints(Job):
 
 def test_jupyter_kernel(folder, cell):
     assert cell(SOURCE) == ""
-    assert_only_notice(cell(portable.calls(folder, "workers=2", together=2)))
+    assert cell(portable.calls(folder, "workers=2, on='spawn'", together=2)) == ""
     portable.check(folder)
     Path("zero.txt").write_text("0\n")
     cell("import pandas as pd\nfees = pd.Series({'x': 5})")
     assert cell("1 / 0\nfees = pd.Series({'x': 999})") == "division by zero"
     cell(PRINTS)
-    shown = cell("run(Prints, 'zero.txt')")
+    shown = cell("run(Prints, 'zero.txt', on='spawn')")
     assert shown.startswith("fee 5 €\n")
     assert "line 4, in map" in shown

@@ -6,7 +6,6 @@ from pathlib import Path
 
 from mapreduce.loading.program_table import (
     CLOSE_FILES,
-    NOT_COPIES,
     PROGRAMS,
     inline_result,
     prepare,
@@ -18,13 +17,11 @@ DRIVER = """
 import contextlib, os, runpy, sys
 from pyspark.sql import SparkSession
 from engine.errors import EngineError
-from engine.mapreduce import handover
 
 spark = {builder}.getOrCreate()
 for folder in sys.argv[1:]:
     os.chdir(folder)
     sys.path.insert(0, folder)
-    handover._has_explained = False  # each script stands for a program
     with open("messages", "w") as file, contextlib.redirect_stderr(file):
         try:
             runpy.run_path(folder + "/script.py", run_name="__main__")
@@ -35,6 +32,9 @@ spark.stop()
 """Runs all scripts in one session, whose start takes longer than a job."""
 REFUSED = {
     "prepared folder": "script.py, line 4 would delete",
+    "database in memory": "uses base, which cannot be sent",
+    "file read in order": "uses labels, which changes with each use",
+    "pool of the program": "uses pool, which cannot be sent",
     "mapped array": "read-only",
     "written file": "script.py, line 2 would write",
     "database file": "script.py, line 5 would write to a database",
@@ -45,12 +45,10 @@ ONE_OF_EACH_KIND = (
     "classes",
     "own module",
     "compiled object",
-    "database in memory",
     "standard library",
     "patched constant",
     "file with lookups",
     "file that a worker opens",
-    "pool of the program",
 )
 """Spark gets a program as local workers do if they are no copies, which CI tests with every one."""
 
@@ -77,12 +75,9 @@ def run_programs(names, cluster, builder, folders):
 def check_program(name, folder, inline_folder):
     """Check that a program has given the result of an inline run, or the expected message."""
     program, messages = PROGRAMS[name], Path(folder, "messages").read_text()
-    assert messages.count(NOT_COPIES) == 1
     if name in REFUSED:
         assert REFUSED[name] in messages.partition("refused:")[2]
         return
     assert "refused:" not in messages
-    if name == "database in memory":
-        assert "workers have made base again by an import" in messages
-    elif not program.stays_behind:
+    if not program.stays_behind:
         assert result_in(folder) == inline_result(inline_folder, program)

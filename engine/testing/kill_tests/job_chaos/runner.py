@@ -82,7 +82,12 @@ class JobChaos:
     ) -> None:
         workers = request.workers or max(2, usable_cores())
         memory = request.memory or default_memory(workers)
-        self._request = request._replace(on="local", workers=workers, memory=memory, scratch=None)
+        self._request = request._replace(
+            on="spawn" if request.on == "spawn" else "local",
+            workers=workers,
+            memory=memory,
+            scratch=None,
+        )
         self._folder, self._workers = folder, workers
         self._patience, self._progress = patience, progress
         self._conditions = Variation("", time.time_ns())

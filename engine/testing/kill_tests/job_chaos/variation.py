@@ -31,9 +31,7 @@ from engine.mapreduce.job import (
     job_counters,
     restore_counters,
 )
-from engine.mapreduce.loading import random_states
 from engine.mapreduce.loading.job_errors import JOB_EXCEPTIONS
-from engine.mapreduce.loading.random_states import seed_anew
 from engine.mapreduce.messages import Map
 from engine.record import Record
 from engine.runtime import interpreter
@@ -95,16 +93,8 @@ def keep_hash_seed(seed: int) -> None:
 def set_clock_and_random(variation: Variation) -> None:
     """Install the virtual clock of an experiment in this process, and seed `random` with the
     experiment's seed."""
-
-    def seed_in_copy(generator: Any) -> None:
-        if generator is vars(random)["_inst"]:
-            generator.seed(variation.random_seed)
-        else:
-            seed_anew(generator)
-
     _install_clock(variation)
     random.seed(variation.random_seed)
-    vars(random_states)["seed_anew"] = seed_in_copy
 
 
 @cache  # a worker that was forked from the coordinator already has the clock

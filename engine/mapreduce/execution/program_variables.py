@@ -1,0 +1,152 @@
+"""Notices if a job changes a variable of the user's program, such as a set of lines already seen.
+
+Each worker has its own copy of such a variable, so the job would give another result than in one
+process. The variables are those that the user's code names, with the containers and the objects of
+the user's classes inside them. Objects of libraries are not examined, so their caches do not count.
+"""
+
+from __future__ import annotations
+
+import gc
+import io
+import sys
+from array import array
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from types import CellType
+from typing import Any
+
+from engine.kernels.checksum import crc32c
+from engine.kernels.contents import identity_digest
+from engine.mapreduce.loading.introspection import MISSING, database_path
+from engine.mapreduce.loading.mapped_arrays import is_array
+from engine.mapreduce.loading.reachable import LARGE_LEVEL, Reachable
+
+_PLAIN_BASES = ("abc", "builtins", "collections", "collections.abc", "typing")
+"""Modules whose classes keep no caches in the instances of their subclasses."""
+_FACTS = (bool, int, float, str, bytes)
+_IGNORED, _CONSTANT, _CONTAINER, _OBJECT, _OTHER = range(5)
+
+Scope = Mapping[str, Any] | CellType
+Probe = Callable[[], object]
+
+
+class ProgramVariables:
+    """The variables that a job can reach. Call `remember`, and later `changed`."""
+
+    def __init__(self, reached: Reachable) -> None:
+        self._reached = reached
+        self._scopes: list[tuple[str, Scope]] = list(reached.scopes.values())
+        """The globals, attributes and closure variables, each with the beginning of its name."""
+        self._probes: list[tuple[str, Probe]] = []
+        """Functions whose result changes if the contents of a variable do, each with its name."""
+        self._small: list[Any] = []
+        self._seen: set[int] = set()
+        self._kinds: dict[int, int] = {}
+        self._bindings: list[dict[str, Any]] = []
+        self._results: list[object] = []
+        self._items: list[Any] = []
+        """What the containers in `_small` held. It keeps new items from getting their addresses."""
+        for name, value in reached.own_variables:
+            self._add(name, value)
+        self._seen = set()
+
+    def remember(self) -> None:
+        """Take the present values as the unchanged ones."""
+        self._bindings = [_bindings_of(scope) for _, scope in self._scopes]
+        self._results = [probe() for _, probe in self._probes]
+        self._items = gc.get_referents(*self._small)
+
+    def changed(self) -> str:
+        """Return the name of a variable that has changed since `remember`, or "".
+
+        It is no change if a variable gets its first object, as in `if db is None: db = connect()`.
+        That object is examined from then on.
+        """
+        for (name, probe), result in zip(self._probes, self._results, strict=True):
+            if probe() != result:
+                return name
+        created = []
+        for (prefix, scope), before in zip(self._scopes, self._bindings, strict=True):
+            for key, value in _bindings_of(scope).items():
+                old = before.get(key, MISSING)
+                if value is old or (key[:1] == key[-1:] == "_"):
+                    continue
+                is_cached = old is MISSING and prefix.endswith(".")  # as by `cached_property`
+                has_value = old is not MISSING and old is not None
+                if not is_cached and (has_value or isinstance(value, _FACTS)):
+                    return prefix + key
+                created.append((prefix + key, value))
+        for name, value in created:
+            self._add(name, value)
+        if created:
+            self.remember()
+        return ""
+
+    def _add(self, name: str, value: Any) -> None:
+        """Find the containers and objects inside a variable, breadth first."""
+        containers: list[Any] = []
+        level, is_small = [value], True
+        while level:
+            parents = []
+            for one in level:
+                if (kind := self._kinds.get(id(type(one)))) is None:
+                    kind = self._kinds[id(type(one))] = self._classify(type(one))
+                if kind == _IGNORED or id(one) in self._seen:
+                    continue
+                self._seen.add(id(one))
+                if kind == _OTHER:
+                    self._probes += ((name, probe) for probe in _probes_of(one))
+                    continue
+                if kind == _OBJECT:
+                    one = vars(one)
+                parents.append(one)
+                if kind == _OBJECT and is_small:
+                    self._scopes.append((f"{name}.", one))
+                elif kind != _CONSTANT:
+                    containers.append(one)
+            level = gc.get_referents(*parents)
+            if len(level) >= LARGE_LEVEL:
+                level, is_small = list(filter(gc.is_tracked, level)), False
+        if containers:
+            self._probes.append((name, partial(identity_digest, containers)))
+            self._small += containers if is_small else ()
+
+    def _classify(self, kind: type) -> int:
+        if kind in (tuple, frozenset):
+            return _CONSTANT
+        if issubclass(kind, dict | list | set | deque):
+            return _CONTAINER
+        if issubclass(kind, (*_FACTS, type)):
+            return _IGNORED
+        is_plain = [base.__module__ in _PLAIN_BASES for base in kind.__mro__]
+        is_own = [self._reached.is_own_class(base) for base in kind.__mro__]
+        if (any(is_own) or kind.__module__ == "collections") and all(map(max, is_plain, is_own)):
+            return _OBJECT if kind.__dictoffset__ and not issubclass(kind, tuple) else _CONTAINER
+        return _OBJECT if kind.__name__ in ("Namespace", "SimpleNamespace") else _OTHER
+
+
+def _bindings_of(scope: Scope) -> dict[str, Any]:
+    if not isinstance(scope, CellType):
+        return dict(scope)
+    with suppress(ValueError):  # it has no value yet
+        return {"": scope.cell_contents}
+    return {}
+
+
+def _probes_of(value: Any) -> Iterator[Probe]:
+    """Yield a probe for an array, a buffer or a database in this process's private memory."""
+    while is_array(value) and value.base is not None:  # which may be a mapped file
+        value = value.base
+    if is_array(value) and not value.dtype.hasobject:
+        yield lambda: crc32c(sys.modules["numpy"].asarray(value).ravel("K").view("u1"))
+    elif issubclass(type(value), bytearray | array):
+        yield lambda: crc32c(memoryview(value).cast("B"))
+    elif issubclass(type(value), io.StringIO | io.BytesIO):
+        yield lambda: value.closed or hash(value.getvalue())
+    elif type(value).__module__ == "sqlite3":
+        connection = getattr(value, "connection", value)
+        if database_path(connection) == "":
+            yield lambda: database_path(connection) is None or connection.total_changes

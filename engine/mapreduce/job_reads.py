@@ -1,0 +1,341 @@
+"""Records the files and environment variables that a job's code reads, so that `--resume` can tell
+whether they have changed.
+
+A *read* is a pair of a name, such as `file:rates.txt` or `variable:RATE`, and a digest of what was
+there. Python reports each `open` as an audit event. Compiled libraries and commands open files
+unseen, so a file also counts if a function of the job names it while it calls one of these.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+import sys
+from _thread import allocate_lock, get_ident
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from itertools import islice
+from types import CodeType, FrameType, FunctionType, MethodDescriptorType, WrapperDescriptorType
+
+from engine.kernels.checksum import crc32c
+from engine.mapreduce.job import Job, own_members
+from engine.mapreduce.loading.job_sources import ENGINE_FOLDER, is_user_file
+from engine.static_typing import Any
+
+Read = tuple[str, str]
+
+FILE, NAMES, TREE, VARIABLE, CHANGED = "file:", "names:", "tree:", "variable:", "changed:"
+"""The kinds of reads: a file, the names in a folder, all files of a folder or a pattern, and an
+environment variable. `CHANGED` names a variable of the program that the job has changed, and which
+a resumed job would lack."""
+HASHED_BYTES_MAX = 1 << 20
+"""Size of the largest file that is compared by its contents, and not by its size and times."""
+TREE_FILES_MAX = 10_000
+"""Number of files from which a folder always counts as changed."""
+_UNSEEN_READERS = ("_sqlite3", "dbm", "shelve", "sqlite3", "subprocess")
+_POOLS = ("concurrent.futures.thread", "multiprocessing.pool")
+_PATH_MAX, _ITEMS_MAX = 4096, 100
+
+_recorders: list[ReadRecorder] = []
+_lock = allocate_lock()
+_has_audit_hook = False
+_tool: int | None = None
+"""The number under which `sys.monitoring` reports the calls of the job's code."""
+
+
+def changed_read(reads: Iterable[Iterable[str]]) -> str:
+    """Return a clause such as "rates.txt has changed" if one of the reads would now give another
+    result, and otherwise ""."""
+    for name, digest in reads:
+        if name.startswith(CHANGED):
+            return f"its changes of {name.removeprefix(CHANGED)} are lost"
+        if _digest(name, os.environ) != digest:
+            prefix = "$" if name.startswith(VARIABLE) else ""
+            return f"{prefix}{name.partition(':')[2]} has changed"
+    return ""
+
+
+def _digest(name: str, environment: Mapping[str, str]) -> str:
+    subject = name.partition(":")[2]
+    try:
+        if name.startswith(FILE):
+            log = f"{subject}-wal"  # has the latest changes of a SQLite database
+            has_log = os.path.exists(log) and os.path.getsize(log)
+            return _file_digest(subject) + (_file_digest(log) if has_log else "")
+        if name.startswith(VARIABLE):
+            from hashlib import sha256  # the value may be a secret
+
+            return sha256(os.fsencode(environment[subject])).hexdigest()[:16]
+        if name.startswith(CHANGED):
+            return ""
+        found = sorted(os.listdir(subject)) if name.startswith(NAMES) else _tree(subject)
+        return f"{crc32c(ascii(found).encode()):08x}"
+    except OSError, KeyError, ValueError:
+        return ""
+
+
+def _file_digest(path: str) -> str:
+    status = os.stat(path)
+    if not stat.S_ISREG(status.st_mode):
+        return ""
+    if status.st_size > HASHED_BYTES_MAX:
+        return f"{status.st_size} {status.st_mtime_ns} {status.st_ctime_ns}"
+    with open(path, "rb", buffering=0) as file:
+        return f"{status.st_size} {crc32c(file.readall()):08x}"
+
+
+def _tree(subject: str) -> object:
+    from glob import escape, iglob
+
+    pattern = f"{escape(subject)}/**" if os.path.isdir(subject) else subject
+    paths = sorted(islice(iglob(pattern, recursive=True), TREE_FILES_MAX))
+    if len(paths) == TREE_FILES_MAX:
+        return os.urandom(8)
+    return [(path, (status := os.stat(path)).st_size, status.st_mtime_ns) for path in paths]
+
+
+class ReadRecorder:
+    """Context in which the reads of a job's code are recorded, in this thread and in new ones.
+
+    That code is the user's own and that of `packages`. `codes` are those of its
+    functions that are loaded already. `environment` has the values with which environment variables
+    are recorded. Files in `own_folder` are left out.
+    """
+
+    def __init__(
+        self,
+        packages: Iterable[str],
+        codes: Iterable[CodeType] = (),
+        environment: Mapping[str, str] = os.environ,
+        own_folder: str = "",
+    ) -> None:
+        self._packages = tuple(package for package in packages if package != "engine")
+        self._codes, self._environment = codes, environment
+        self._own_folders = ("/dev/", "/proc/", "/sys/", *filter(None, [own_folder]))
+        self._created: set[str] = set()
+        self._names: set[str] = set()
+        self._unreported: list[tuple[str, str | None]] = []
+        self._other_threads = sys._current_frames().keys() - {get_ident()}
+        self._folder = _working_folder()
+
+    def __enter__(self) -> ReadRecorder:
+        with _lock:
+            if not _recorders:
+                _install()
+            _recorders.append(self)
+        for code in self._codes:
+            _watch_calls(code)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with _lock:
+            _recorders[:] = [one for one in _recorders if one is not self]
+            if not _recorders:
+                _uninstall()
+
+    def take(self) -> tuple[Read, ...]:
+        """Return the reads since the last call."""
+        reads, self._unreported = self._unreported, []
+        return tuple(
+            (name, _digest(name, self._environment) if digest is None else digest)
+            for name, digest in reads
+        )
+
+    def add(self, kind: str, subject: str) -> None:
+        """Record a read, unless it is of a file that the job has made."""
+        if kind in (FILE, NAMES, TREE):
+            path = os.path.join(_working_folder(), subject)
+            if path.startswith(self._own_folders) or os.path.normpath(path) in self._created:
+                return
+            subject = subject if _working_folder() == self._folder else path
+        if (name := kind + subject) not in self._names:
+            self._names.add(name)
+            is_later = kind in (VARIABLE, CHANGED)
+            self._unreported.append((name, None if is_later else _digest(name, {})))
+
+    def is_own(self, path: str) -> bool:
+        """Return whether a source file is part of the job's code."""
+        if path.partition("-packages/")[2].startswith(self._packages):
+            return True
+        return is_user_file(path) and path != "<string>"
+
+    def is_job_running(self, frame: FrameType | None) -> bool:
+        """Return whether the job's code has caused the call in `frame`, as opposed to engine, the
+        import of a library or another thread of the program."""
+        if get_ident() in self._other_threads:
+            return False
+        while frame is not None:
+            path = frame.f_code.co_filename
+            if self.is_own(path) or frame.f_globals.get("__name__") in _POOLS:
+                return True
+            if path.startswith((ENGINE_FOLDER, "<frozen importlib")):
+                return False
+            frame = frame.f_back
+        return False
+
+    def on_event(self, event: str, arguments: tuple[Any, ...], frame: FrameType) -> None:
+        """Handle one of the audit events of `_EVENTS`, which a call in `frame` has raised."""
+        subject = arguments[0]
+        if event == "exec":
+            if isinstance(subject, CodeType) and self.is_own(subject.co_filename):
+                _watch_calls(subject)
+                if get_ident() not in self._other_threads:
+                    self.add(FILE, subject.co_filename)
+        elif isinstance(subject, str | bytes | os.PathLike | None) and self.is_job_running(frame):
+            path = os.fsdecode(subject or ".")
+            if event == "tempfile.mkdtemp":
+                self._own_folders += (path,)
+            elif event != "open":
+                self.add(NAMES, path)
+            elif arguments[2] & (os.O_TRUNC | os.O_EXCL):
+                self._created.add(os.path.normpath(os.path.join(_working_folder(), path)))
+            elif arguments[2] & os.O_ACCMODE != os.O_WRONLY:
+                self.add(FILE, path)
+
+
+def constructors_of(cls: type[Job]) -> list[CodeType]:
+    """Return the code of each `__init__` that the user has written for a job."""
+    members = (member for name, member in own_members(cls) if name == "__init__")
+    return [member.__code__ for member in members if isinstance(member, FunctionType)]
+
+
+def _working_folder() -> str:
+    try:
+        return os.getcwd()
+    except FileNotFoundError:
+        return "/"
+
+
+# --- audit events and the environment ------------------------------------------------------------
+
+_EVENTS = frozenset(("open", "os.listdir", "os.scandir", "exec", "tempfile.mkdtemp"))
+_Environment: Any = os._Environ
+_read_variable = _Environment.__getitem__
+
+
+def _record_variable(environment: Any, name: Any) -> Any:
+    """Replacement for `os.environ.__getitem__`, which raises no audit event."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and frame.f_globals.get("__name__") in ("os", "collections.abc"):
+        frame = frame.f_back
+    # These read all variables, to start a command or to find a proxy.
+    if (
+        frame
+        and type(name) is str
+        and frame.f_globals.get("__name__")
+        not in (
+            "subprocess",
+            "urllib.request",
+        )
+    ):
+        for recorder in _recorders:
+            if recorder.is_job_running(frame):
+                recorder.add(VARIABLE, name)
+    return _read_variable(environment, name)
+
+
+def _install() -> None:
+    """Begin to observe this process."""
+    global _tool, _has_audit_hook
+    _Environment.__getitem__ = _record_variable
+    if not _has_audit_hook:  # which cannot be removed
+        _has_audit_hook = True
+        sys.addaudithook(_on_event)
+    _tool = next((tool for tool in (4, 3, 2) if sys.monitoring.get_tool(tool) is None), None)
+    if _tool is not None:
+        sys.monitoring.use_tool_id(_tool, "engine")
+        sys.monitoring.register_callback(_tool, sys.monitoring.events.CALL, _on_call)
+
+
+def _uninstall() -> None:
+    global _tool
+    _Environment.__getitem__ = _read_variable
+    if _tool is not None:
+        sys.monitoring.free_tool_id(_tool)
+    _tool = None
+
+
+def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
+    if event in _EVENTS and _recorders and (frame := sys._getframe().f_back):
+        for recorder in _recorders:
+            recorder.on_event(event, arguments, frame)
+
+
+def _forget_recorders() -> None:
+    """In a forked child, drop the recorders of the parent."""
+    global _lock
+    _lock = allocate_lock()
+    _recorders.clear()
+    _uninstall()
+
+
+os.register_at_fork(after_in_child=_forget_recorders)
+
+
+# --- calls of libraries --------------------------------------------------------------------------
+
+
+def _watch_calls(code: CodeType) -> None:
+    if _tool is not None:
+        sys.monitoring.set_local_events(_tool, code, sys.monitoring.events.CALL)
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            _watch_calls(constant)
+
+
+def _on_call(code: CodeType, offset: int, function: Any, first: Any) -> object:
+    """Record the files that the job's code may pass to a library in this call.
+
+    Python shows only the `first` argument, so the function's constants and variables stand in for
+    the others. A place in the code is examined again only while its first argument is a file.
+    """
+    if not _may_read_unseen(function):
+        return sys.monitoring.DISABLE
+    frame = sys._getframe(1)
+    given = next(_texts([first], 0), "")
+    is_tree = given.strip("./") and (os.path.isdir(given) or re.search(r"\*.*\.\w+$", given))
+    reads = [(TREE if is_tree else FILE, given)] if is_tree or os.path.isfile(given) else []
+    again = None if reads else sys.monitoring.DISABLE
+    if not reads:
+        variables = *frame.f_locals.values(), *map(frame.f_globals.get, code.co_names)
+        for text in _texts([first, *code.co_consts, *variables], 2):
+            words = (text, *re.findall(r"[\w./-]+\.\w+", text))  # as in SQL or a command
+            reads += [(FILE, word) for word in words if os.path.isfile(word)]
+    for recorder in _recorders:
+        for read in reads:
+            recorder.add(*read)
+    return again
+
+
+def _may_read_unseen(function: Any) -> bool:
+    """Return whether a callable is a library's. Only its type is asked if it is no function, since
+    an object may answer to any attribute."""
+    if type(function) in (MethodDescriptorType, WrapperDescriptorType):
+        function = function.__objclass__
+    kind = type(function)
+    is_function = kind.__name__.endswith(("function", "method")) or issubclass(kind, type)
+    module = getattr(function if is_function else kind, "__module__", None)
+    if module is None:  # a compiled method
+        module = type(getattr(function, "__self__", None)).__module__
+    package = str(module).partition(".")[0]
+    if package in sys.stdlib_module_names:
+        return package in _UNSEEN_READERS or function is os.system
+    return package != "engine" and not is_user_file(
+        getattr(sys.modules.get(str(module)), "__file__", "")
+    )
+
+
+def _texts(values: Iterable[Any], depth: int) -> Iterator[str]:
+    """Yield the texts and paths among `values`, and down to `depth` inside small containers and
+    the job."""
+    for value in values:
+        kind = type(value)
+        if issubclass(kind, str | os.PathLike):
+            with suppress(Exception):  # the `__fspath__` of a library may raise anything
+                if len(text := os.fsdecode(value)) < _PATH_MAX:
+                    yield text
+        elif depth and kind in (list, tuple, dict) and len(value) <= _ITEMS_MAX:
+            yield from _texts(list(value.values() if kind is dict else value), depth - 1)
+        elif depth and issubclass(kind, Job):
+            yield from _texts(list(vars(value).values()), depth - 1)
