@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any
 from engine.bench.store_search import RateSearch
 from engine.bench.store_workload import CONNECTIONS, DISTRIBUTIONS, MIXES, RATE_MAX
 from engine.errors import RefusedError, UsageError
+from engine.kv.store_files import store_files
 from engine.terminal import print_notice
 from engine_cmd.flags import Parser, connection_flags, float_between, int_between
 from engine_cmd.instruments.bench_report import page_file, print_report, show_progress
-from engine_cmd.kv.values import store_files
 
 if TYPE_CHECKING:
     from engine.bench.results import Report

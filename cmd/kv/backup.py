@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from argparse import Namespace
 
+from engine.kv.store_files import store_files
 from engine.storage.result_file import ResultFile
 from engine.terminal import command_line, next_command, quote_path
 from engine_cmd.flags import Parser, kv_parser, non_negative_int, print_result
 from engine_cmd.kv.admin_flags import parse_flags, resolve_endpoints
 from engine_cmd.kv.hosts import hosts_flag, print_new_cluster
-from engine_cmd.kv.values import store_files
 
 
 def backup(argv: list[str]) -> int:

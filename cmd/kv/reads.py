@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
 from engine.kv.client.json_bytes import bytes_to_json
+from engine.kv.store_files import store_files
 from engine.terminal import data_writer, print_data, printable_json
 from engine_cmd.flags import Parser, kv_parser, non_negative_int, print_json, print_result
 from engine_cmd.kv.client_flags import connect, key_value_json, local_flag, parse_flags, value_text
-from engine_cmd.kv.values import store_files, text_bytes
+from engine_cmd.kv.values import text_bytes
 
 if TYPE_CHECKING:
     from engine.kv.client.operations import KeyValue, Page

@@ -10,11 +10,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from engine.errors import EngineError, RefusedError, UsageError
+from engine.kv.store_files import store_files
 from engine.storage.result_file import FileKind, ResultFile
 from engine.terminal import data_writer, print_notice, print_progress, quote
 from engine_cmd.flags import fail_with_result, kv_parser, print_result
 from engine_cmd.kv.client_flags import connect, count_keys, parse_flags
-from engine_cmd.kv.values import store_files, text_bytes
+from engine_cmd.kv.values import text_bytes
 
 EXPORT_HELP = """\
 Write keys and values with their expiry, as JSON lines or as commands for Redis 7:

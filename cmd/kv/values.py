@@ -1,11 +1,8 @@
-"""Values that are given as arguments, files or stdin, and the files that the store's commands
-read."""
+"""Values that are given as arguments, files or stdin."""
 
 from __future__ import annotations
 
-import os
 from argparse import Namespace
-from collections.abc import Iterator
 
 from engine.errors import EngineError, RefusedError, UsageError
 from engine_cmd.flags import Parser, standard_input
@@ -54,20 +51,3 @@ def read_bytes(
             return read_limited(file, limit, name, error_class, hint)
     except OSError as error:
         raise UsageError(f"{name} cannot be read: {error.strerror}.") from None
-
-
-def store_files(cluster: str | None, token: str | None) -> Iterator[str]:
-    """Yield the files and folders of the store that `--cluster` names, and of its credentials."""
-    from glob import escape, glob
-
-    if token:
-        yield from (token, f"{token}.secret")
-    if not cluster or not os.path.exists(cluster):
-        return
-    folder = cluster if os.path.isdir(cluster) else os.path.dirname(os.path.abspath(cluster))
-    if folder != cluster:
-        yield cluster
-    for name in ("cluster.json", "cluster.toml", "sharded", "keys", "shards"):
-        yield os.path.join(folder, name)
-    for pattern in ("*/member", "data/*/member"):
-        yield from map(os.path.dirname, glob(os.path.join(escape(folder), pattern)))

@@ -8,6 +8,7 @@ from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed
+from engine.kv.store_files import store_files
 from engine.terminal import print_data
 from engine_cmd.flags import (
     CommandGroup,
@@ -20,7 +21,7 @@ from engine_cmd.flags import (
     print_result,
 )
 from engine_cmd.kv.reports import print_warnings, warnings_json
-from engine_cmd.kv.values import read_bytes, store_files
+from engine_cmd.kv.values import read_bytes
 from engine_cmd.raft.flags import ADMIN_ENDPOINTS, CLIENT_ENDPOINTS, endpoints, fetch_statuses
 from engine_cmd.raft.members import member
 from engine_cmd.raft.replicated import call, down, up

@@ -17,8 +17,16 @@ from engine.mapreduce.inputs.input_files import (
 )
 from engine.mapreduce.outputs.output_committer import listed_outputs, read_manifest
 from engine.mapreduce.request import Request
+from engine.mapreduce.store_url import is_store_url, parse_store_url
 from engine.static_typing import Iterator
-from engine.storage.result_file import FileKind, ResultFile, existing_file, module_files, paths_to
+from engine.storage.result_file import (
+    FileKind,
+    ResultFile,
+    existing_file,
+    module_files,
+    paths_to,
+    replaced_input,
+)
 
 
 def job_result_file(
@@ -40,8 +48,9 @@ def job_result_file(
         places = {os.path.abspath(path), os.path.realpath(path)}
         if is_there:
             places.update(os.path.abspath(one) for name in names for one in paths_to(path, name))
-        _check_outside_inputs(flag, path, places, requests)
-    inputs = (*named, *_option_paths(requests[0]))
+        _check_outside_inputs(flag, path, places, requests, is_there=is_there)
+    stores = _store_files([*names, requests[0].out or ""])  # a count may have no --out
+    inputs = (*named, *_option_paths(requests[0]), *stores)
     file = ResultFile(flag, path, kind, inputs=inputs, force=force, makes_folder=makes_folder)
     if file.is_foreign:  # only such a file is worth importing the job for
         file.check_inputs(name for request in requests for name in _job_files(request))
@@ -67,6 +76,14 @@ def _option_paths(request: Request) -> Iterator[str]:
                 yield text
 
 
+def _store_files(names: list[str]) -> Iterator[str]:
+    """Yield the files and folders of the stores among a job's INPUTs and output."""
+    for url in map(parse_store_url, filter(is_store_url, names)):
+        from engine.kv.store_files import store_files
+
+        yield from store_files(url.cluster, url.keys)
+
+
 def _job_files(request: Request) -> Iterator[str]:
     """Import a user's job, and yield its shipped files and the files of all imported modules."""
     if request.app in BUILT_IN:
@@ -87,10 +104,10 @@ def check_table_url(url: str, requests: list[Request], *, force: bool) -> None:
 
     check_url("--out", url)
     name = public_name(url)
-    _check_outside_inputs("--out", name, {identity_of_result(url)}, requests)
     is_folder = name.endswith("/") or "/" not in name.partition("://")[2]
     if is_folder or (kind := RemoteResult(url).kind()) == "directory":
         raise UsageError(f"--out {name} is a folder; name a file in it.")
+    _check_outside_inputs("--out", name, {identity_of_result(url)}, requests, is_there=bool(kind))
     if kind and not force:
         raise existing_file(name)
 
@@ -100,11 +117,15 @@ def shown_path(path: str) -> str:
     return public_name(path) if is_url(path) else os.path.abspath(path)
 
 
-def _check_outside_inputs(flag: str, path: str, places: set[str], requests: list[Request]) -> None:
+def _check_outside_inputs(
+    flag: str, path: str, places: set[str], requests: list[Request], *, is_there: bool
+) -> None:
     for request in requests:
         selected = [place for place in places if _is_selected(place, request)]
         for name in map(without_file_scheme, request.inputs):
             if name and name != "-" and any(_would_read(name, place) for place in selected):
+                if is_there:
+                    raise replaced_input(flag, path, public_name(name))
                 raise UsageError(
                     f"{flag} {path} is among the inputs {public_name(name)}, so a later run "
                     "would read it; name a file outside them, or leave it out with --exclude."

@@ -31,6 +31,11 @@ def existing_file(name: str, kind: FileKind | None = None) -> ResultExists:
     return ResultExists(f"{name} exists{other}: name another file, or replace it with --force.")
 
 
+def replaced_input(flag: str, path: str, name: str) -> UsageError:
+    """Return the error for a result at `path` that would replace a file of the input `name`."""
+    return UsageError(f"{flag} {path} would replace an input ({name}): name another file.")
+
+
 class FileKind(Record):
     """A kind of file that a command writes."""
 
@@ -137,9 +142,7 @@ class ResultFile:
                 self.is_foreign and any(paths_to(self.path, name))
             ):
                 shown = "standard input" if name == "-" else name
-                raise UsageError(
-                    f"{self._flag} {self.name} would replace an input ({shown}): name another file."
-                )
+                raise replaced_input(self._flag, self.name, shown)
 
     def remove(self) -> None:
         """Remove the file if it is of this kind, so that a run that fails or is killed leaves no

@@ -172,6 +172,7 @@ def test_existing_file_is_replaced_only_by_force(count, texts):
         (2, "a later run would read it", ". --html f.html"),
         (2, "a later run would read it", "texts/a.txt --against t*/** --out texts/x/f.csv"),
         (2, "would replace an input", "texts/a.txt --out texts/a.txt --format csv --force"),
+        (2, "would replace an input (texts)", "texts --out texts/a.txt --force"),
         (2, "ends in .csv, .tsv", "texts --out counts"),
         (2, "give one of csv, tsv", "texts --out f.csv --format pairs"),
         (2, "a local file", "texts --out texts --format csv"),

@@ -126,6 +126,7 @@ def test_local_count_does_not_need_its_remote_scratch(s3, bucket, count, capsys)
     [
         (2, "a later run would read it", "s3://{0}/in --out s3a://{0}/in/new/f.csv"),
         (2, "a later run would read it", "s3://{0}/*.csv --out s3://{0}/f.csv"),
+        (2, "would replace an input", "s3://{0}/in --out s3://{0}/in/a.txt --format csv --force"),
         (2, "is a folder", "--out s3://{0}/in --format csv"),
         (2, "is a folder", "--out s3://{0}/new/ --format csv"),
         (2, "cannot be written", "--out http://me:secret@127.0.0.1/f.csv"),

@@ -144,7 +144,8 @@ def test_refused_command_and_idle_resume_keep_the_report():
 @pytest.mark.parametrize(
     ("path", "reason"),
     [
-        ("in/a", "among the inputs"),
+        ("in/a", "would replace an input"),
+        ("in/new.html", "among the inputs"),
         ("out/r.html", "outside of --out"),
         ("missing/r.html", "no folder"),
         ("in", "a local file"),
