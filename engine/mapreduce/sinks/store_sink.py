@@ -28,7 +28,7 @@ from engine.mapreduce.outputs.output_reader import read_output
 from engine.mapreduce.outputs.output_rows import cell_text, json_bytes
 from engine.mapreduce.request import Request
 from engine.mapreduce.sinks.sink import SinkState
-from engine.mapreduce.store_url import parse_store_url
+from engine.mapreduce.store_url import StoreUrl, is_store_url, parse_store_url
 from engine.storage.files import unlink_if_exists
 
 MANIFEST_PREFIX = b"_manifest/"
@@ -64,12 +64,32 @@ class StoreSink:
 
     def prepare(self, request: Request) -> Request:
         """Return the request with the output format "pairs", which the load into the store reads.
-        Raises UsageError for flags that only apply to files."""
+        Raises UsageError for flags that only apply to files, and for an input that has keys of
+        the output."""
         if request.spreadsheet or request.manifest:
             raise UsageError(f"--spreadsheet and --manifest are for files, not for {self.name}.")
         if request.output_format not in ("", "pairs") or request.compress:
             raise UsageError(f"--format and --compress are for files; {self.name} takes the pairs.")
+        for name in filter(is_store_url, request.inputs):
+            if self._overlaps(parse_store_url(name)):
+                raise UsageError(
+                    f"--out {self.name} overlaps the input {name}: the job would replace keys that "
+                    "it reads; give them two prefixes of which neither begins with the other."
+                )
         return request._replace(output_format="pairs")
+
+    def _overlaps(self, source: StoreUrl) -> bool:
+        if not (source.prefix.startswith(self._prefix) or self._prefix.startswith(source.prefix)):
+            return False
+        # A store has many names, so only a new key shows whether these two are the same. If it is
+        # left behind, the next load deletes it.
+        key = self._manifest_key + os.urandom(8).hex().encode()
+        with self._url.connect() as store, source.connect() as other:
+            store.put(key, b"")
+            try:
+                return other.get(key) is not None
+            finally:
+                store.delete(key)
 
     def inspect(self) -> SinkState:
         """Read from the store the manifest of an earlier job, if there is one, and whether any key

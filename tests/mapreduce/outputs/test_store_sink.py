@@ -18,6 +18,7 @@ from support import run as run_command
 
 from engine.errors import JobFailed, NotFoundError, RefusedError, UsageError
 from engine.kv.client.store import Store
+from engine.kv.cluster_config import client_endpoints
 from engine.kv.commands import ROWS_MAX
 from engine.mapreduce import Job, Pipeline, client
 from engine.mapreduce.apps.wordcount import WordCount
@@ -332,3 +333,46 @@ def test_sharded_store(tmp_path):
         assert len(target.keys()) == stale
         target.run(force=True)
         assert (target.keys(), target.is_complete()) == (COUNTS, True)
+
+
+@pytest.mark.parametrize(("read", "written"), [("in/", "in/"), ("in/", "i"), ("", "in/")])
+@pytest.mark.parametrize("spelling", ["folder", "link", "endpoints"])
+def test_output_that_overlaps_the_input_is_refused(target, read, written, spelling):
+    os.symlink(target.folder, "link")
+    endpoints = ",".join(client_endpoints(str(target.folder)))
+    name = {"folder": target.folder, "link": "link", "endpoints": endpoints}[spelling]
+    source = f"kv://{name}?prefix={target.prefix}{read}"
+    with target.client() as store:
+        store.put(f"{target.prefix}in/k", "whale")
+        ran = engine("mr", "run", "wordcount", source, "--out", target.url + written, "--force")
+        assert (ran.code, "overlaps the input" in ran.err) == (2, True)
+        assert not list(store.prefix(f"_manifest/{target.prefix}"))
+    assert target.keys() == {b"in/k": b"whale"}
+
+
+def test_input_may_have_another_prefix_or_another_store(target, tmp_path):
+    with cluster(tmp_path, "--redis", "0") as other:
+        for folder, prefix in ((other.dir, target.prefix), (target.folder, next(PREFIXES))):
+            with Store(folder, timeout=WATCHDOG) as store:
+                store.put(f"{prefix}k", "whale")
+            source = f"kv://{folder}?prefix={prefix}"
+            ran = engine("mr", "run", "wordcount", source, "--out", target.url, "--force")
+            assert (ran.code, target.keys()[b"whale"]) == (0, b"1")
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "mr run wordcount URL --out out --report",
+        "mr run wordcount in.txt --out URL --report",
+        "count URL --html",
+        "count in.txt --against URL --format csv --out",
+    ],
+)
+def test_files_of_the_store_are_never_replaced(target, words):
+    file = Path(target.folder, "cluster.json")
+    before = file.read_bytes()
+    ran = engine(*words.replace("URL", target.url).split(), str(file), "--force")
+    after = file.read_bytes()
+    file.write_bytes(before)
+    assert (ran.code, "would replace an input" in ran.err, after) == (2, True, before)
