@@ -10,6 +10,7 @@ from itertools import product
 from typing import Any, ClassVar
 
 from engine.errors import JobFailed, UsageError
+from engine.kernels.shuffle_values import dataclass_layout
 from engine.mapreduce.inputs.join_sides import Sides, sides_by_name
 from engine.mapreduce.job import Job, Pair, job_counters
 
@@ -17,18 +18,25 @@ JOIN_TYPES = ("inner", "left", "right", "outer")
 MATCHED, MATCHED_NONE = "matched keys", "matched keys with None"
 UNMATCHED = {"left": "unmatched left keys", "right": "unmatched right keys"}
 """Names of the counters for keys that occur on one side only, by that side."""
+_NUMBERS = ("int", "float", "Decimal")
+_NUMERAL = "numeric str"
+"""What counters call the type of a text that spells a number, such as "7"."""
 _DETAILS = {
-    (side, kind): f"{name} of type {kind.__name__}"
+    side: {kind: f"{name} of type {kind}" for kind in ("str", _NUMERAL, "int")}
     for side, name in UNMATCHED.items()
-    for kind in (str, int)
 }
+_is_numeral = re.compile(r"\s*[-+]?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][-+]?\d+)?\s*").fullmatch
+_PARTS_MAX = 8
+"""Number of the parts of a key whose types are compared, since the number of counters is
+limited."""
 
 
 class JoinJob(Job):
     """Base class of joins: set `left_input`, and define `map_left`, `map_right` and maybe `join`.
 
     The left values of one key must fit into memory. Keys of different types never match, so a join
-    of text with numbers fails, as does one whose sides have no type of key in common.
+    fails if a text such as "7" has no partner among numbers, or if its sides have no type of key in
+    common.
 
     To join the outputs of two jobs, write them with `--format pairs`, set `records = "pairs"`, and
     give both map functions the parameters `key, value`. With `records = "auto"`, one side can be a
@@ -53,8 +61,8 @@ class JoinJob(Job):
     """If True, missing keys match each other, as in pandas. By default they match nothing, as in
     SQL, and `how` decides whether their values are kept.
 
-    A key is missing if it is None or NaN, or a tuple that contains one of these. If `records` is
-    "csv" or "auto", the key "" is missing too, since that is what an empty cell gives.
+    A key is missing if it is None or NaN, or a tuple or dataclass with a missing part. If `records`
+    is "csv" or "auto", "" is missing too, since that is what an empty cell gives.
     """
 
     _engine_sides: Sides | None = None
@@ -111,10 +119,13 @@ class JoinJob(Job):
 
     def reduce(self, key: Any, values: Iterable[Any]) -> Iterator[Pair]:
         """Join each right value with each left value, in the order of the inputs."""
+        parts: tuple[Any, ...] | None = None
         if type(key) is str:
             has_none = not key and self.records in ("csv", "auto")
+        elif type(key) is int:
+            has_none = False
         else:
-            has_none = type(key) is not int and _is_missing(key)
+            parts, has_none = _parts(key, self.records in ("csv", "auto"))
         can_match = not has_none or self.match_none
         lefts = [value for is_left, value in values if is_left] if can_match else []
         partners = lefts or ([None] if self.how in ("right", "outer") else [])
@@ -125,14 +136,12 @@ class JoinJob(Job):
                 for left in partners:
                     yield from self.join(key, left, right)
         if lefts and has_right:
-            self.increment(MATCHED)
-            if has_none:
-                self.increment(MATCHED_NONE)
+            _count_matched(self, key, parts, has_none)
             return
         if has_right:
-            _count_unmatched(self, "right", key, has_none)
+            _count_unmatched(self, "right", key, parts, has_none)
         if lefts or (not can_match and any(is_left for is_left, _ in values)):
-            _count_unmatched(self, "left", key, has_none)
+            _count_unmatched(self, "left", key, parts, has_none)
             if self.how in ("left", "outer"):
                 for left in lefts or (value for is_left, value in values if is_left):
                     yield from self.join(key, left, None)
@@ -156,34 +165,81 @@ def _needs_two_arguments(function: Callable[..., Any] | None) -> bool:
     return sum(one.default is one.empty and one.kind < one.VAR_POSITIONAL for one in others) == 2
 
 
-def _is_missing(key: Any) -> bool:
-    if type(key) is tuple:
-        return any(_is_missing(item) for item in key if type(item) not in (str, int))
-    return key is None or key != key
+def _parts(key: Any, is_csv: bool) -> tuple[tuple[Any, ...], bool]:
+    """Return the single values of a key, also those in nested tuples and dataclasses, and whether
+    one of them is missing. A named tuple arrives from the shuffle as a tuple."""
+    kind: type = type(key)
+    if kind is not tuple:
+        if not hasattr(key, "__dataclass_fields__"):
+            return (key,), key is None or key != key or (is_csv and key == "")
+        key = tuple([getattr(key, field) for field in dataclass_layout(kind)[1]])
+    has_none = is_csv and "" in key
+    for item in key:
+        if type(item) is not str and type(item) is not int:
+            if type(item) is tuple or hasattr(item, "__dataclass_fields__"):
+                found = [_parts(one, is_csv) for one in key]
+                return sum([parts for parts, _ in found], ()), any(none for _, none in found)
+            has_none = has_none or item is None or item != item
+    return key, has_none
 
 
-def _count_unmatched(job: JoinJob, side: str, key: Any, has_none: bool) -> None:
-    """Count a key that has no partner on the other side, in total and by its type.
+def _count_matched(job: JoinJob, key: Any, parts: tuple[Any, ...] | None, has_none: bool) -> None:
+    """Count a key that both sides have, and also by its type if it has a number, which a text of
+    one side may have been meant to equal. `parts` is None for a str or int.
 
     It updates the counters directly, which takes half the time of `increment`.
     """
+    counters = job_counters(job)
+    counters[MATCHED] = counters.get(MATCHED, 0) + 1
+    if has_none:
+        detail = MATCHED_NONE
+    elif parts is None:
+        detail = "matched keys of type int" if type(key) is int else ""
+    else:
+        kind: type = type(key)
+        detail = _matched_name(kind, *map(type, parts))
+    if detail:
+        counters[detail] = counters.get(detail, 0) + 1
+
+
+@lru_cache(maxsize=256)
+def _matched_name(kind: type, *kinds: type) -> str:
+    names = [one.__name__ for one in kinds]
+    return "" if {*names}.isdisjoint(_NUMBERS) else f"{MATCHED} of type {_type_name(kind, names)}"
+
+
+def _count_unmatched(
+    job: JoinJob, side: str, key: Any, parts: tuple[Any, ...] | None, has_none: bool
+) -> None:
+    """Count a key that has no partner on the other side, in total and by its type."""
     counters, name = job_counters(job), UNMATCHED[side]
     counters[name] = counters.get(name, 0) + 1
-    if has_none or (detail := _DETAILS.get((side, type(key)))) is None:
-        detail = f"{name} with None" if has_none else f"{name} of type {_type_name(key)}"
+    if has_none:
+        detail = f"{name} with None"
+    elif parts is None:
+        detail = _DETAILS[side]["int" if type(key) is int else _part_name(key)]
+    else:
+        detail = f"{name} of type {_type_name(type(key), [_part_name(one) for one in parts])}"
     counters[detail] = counters.get(detail, 0) + 1
 
 
-def _type_name(key: Any) -> str:
-    """Describe the type of a key for the name of a counter, such as "int" or "(str, int)". Keys
-    with different descriptions can never match."""
-    if type(key) is tuple:  # only its first items, since the number of counters is limited
-        names = [type(item).__name__ for item in key[:4]]
-        if len(key) > 4:
-            names.append("…")
-        return f"({', '.join(names)})"
-    zone = "" if getattr(key, "tzinfo", None) is None else " with time zone"
-    return type(key).__name__ + zone
+def _part_name(part: Any) -> str:
+    if type(part) is str:
+        is_numeral = part < ":" and (part.isdecimal() or _is_numeral(part))  # letters sort later
+        return _NUMERAL if is_numeral else "str"
+    if type(part) is int:
+        return "int"
+    zone = "" if getattr(part, "tzinfo", None) is None else " with time zone"
+    return type(part).__name__ + zone
+
+
+def _type_name(kind: type, names: list[str]) -> str:
+    """Describe the type of a key by those of its parts, such as "int" or "(str, int)"."""
+    if kind is not tuple and not hasattr(kind, "__dataclass_fields__"):
+        return names[0]
+    if len(names) > _PARTS_MAX:
+        names = [*names[:_PARTS_MAX], "…"]
+    return f"{'' if kind is tuple else kind.__name__}({', '.join(names)})"
 
 
 # --- interface for the engine --------------------------------------------------------------------
@@ -213,15 +269,17 @@ def join_counters(job: Job, counted: Mapping[str, int]) -> dict[str, int]:
 
 def check_key_types(job: Job, counters: Mapping[str, int]) -> None:
     """Raise JobFailed if the counters of a join show that keys could not match because of their
-    types: the sides have no type in common, or one has unmatched text and the other numbers."""
-    left, right = (
-        {name.removeprefix(prefix) for name in counters if name.startswith(prefix)}
-        for prefix in (f"{UNMATCHED[side]} of type " for side in ("left", "right"))
+    types: the sides have no type in common, or one has "7" unmatched where the other has
+    numbers."""
+    left, right, both = (
+        sorted(name.removeprefix(prefix) for name in counters if name.startswith(prefix))
+        for prefix in (f"{group} of type " for group in (*UNMATCHED.values(), MATCHED))
     )
-    pairs = sorted(product(left, right))
-    wrong = [pair for pair in pairs if _comparable(pair[0]) != _comparable(pair[1])]
-    if counters.get(MATCHED, 0) > counters.get(MATCHED_NONE, 0) or wrong != pairs:
-        wrong = [pair for pair in wrong if set(map(_comparable, pair)) == {"str", "number"}]
+    wrong = [pair for pair in product(left, right + both) if _spells_number(*pair)]
+    wrong += [pair for pair in product(left + both, right) if _spells_number(*pair[::-1])]
+    has_match = counters.get(MATCHED, 0) > counters.get(MATCHED_NONE, 0)
+    if not has_match and {*map(_comparable, left)}.isdisjoint(map(_comparable, right)):
+        wrong += product(left, right)
     if wrong:
         raise JobFailed(
             f"{type(job).__name__}: left keys of type {wrong[0][0]} cannot match right keys of "
@@ -229,6 +287,14 @@ def check_key_types(job: Job, counters: Mapping[str, int]) -> None:
         )
 
 
+def _spells_number(type_name: str, other: str) -> bool:
+    """Return whether one type of key has a text such as "7" where the other has a number."""
+    own, others = (re.split(r"[()]|, ", name) for name in (type_name, other))
+    return len(own) == len(others) and any(
+        one == _NUMERAL and two in _NUMBERS for one, two in zip(own, others, strict=True)
+    )
+
+
 def _comparable(type_name: str) -> str:
-    """Return the same name for all types of numbers, since equal numbers are one key."""
-    return re.sub(r"\b(int|float|Decimal)\b", "number", type_name)
+    """Return one name for all types whose keys may be equal, such as int and float."""
+    return re.sub(rf"\b({'|'.join(_NUMBERS)})\b", "number", type_name.replace(_NUMERAL, "str"))

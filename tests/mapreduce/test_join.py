@@ -4,7 +4,8 @@ import json
 import math
 import os
 import sqlite3
-from collections import Counter
+from collections import Counter, namedtuple
+from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
@@ -250,15 +251,74 @@ def test_empty_cell_of_csv_is_a_missing_key():
 @pytest.mark.parametrize(
     ("left", "right", "types"),
     [
-        (["1", None], [1, None], "str .* int"),
-        ([1.5], ["1.5"], "float .* str"),
-        ([1, "2", 3], [1, 2], "str .* int"),
-        ([[1, "a"], None], [["1", "a"], None], r"\(int, str\) .* \(str, str\)"),
+        (["a", None], [1, None], "str .* int"),
+        ([1.5], ["1.5"], "float .* numeric str"),
+        ([1, "2", 3], [1, 2], "numeric str .* int"),
+        ([[1, "a"], None], [["1", "a"], None], r"\(int, str\) .* \(numeric str, str\)"),
     ],
 )
 def test_join_of_keys_of_different_types_fails(left, right, types, how):
     with pytest.raises(JobFailed, match=f"left keys of type {types}; convert"):
         join_keys(left, right, how=how, match_none=how == "outer")
+
+
+@dataclass(frozen=True)
+class Key:
+    shop: str
+    id: object
+
+
+NamedKey = namedtuple("NamedKey", "shop id")
+shapes = pytest.mark.parametrize(
+    "shape",
+    [
+        lambda part: part,
+        lambda part: ("a", part),
+        lambda part: (*"abcde", part),
+        lambda part: NamedKey("a", part),
+        lambda part: Key("a", part),
+        lambda part: ("a", Key("a", (part,))),
+    ],
+)
+
+
+def join_parts(shape, left, right):
+    """Join keys that `shape` builds around each part."""
+
+    def pairs(self, row):
+        yield shape(row[0]), row[1]
+
+    return [pair for _, pair in join_keys(left, right, map_left=pairs, map_right=pairs)]
+
+
+@shapes
+def test_missing_part_of_any_key_matches_nothing(shape):
+    assert join_parts(shape, [None, math.nan, 1], [None, math.nan, 1]) == [(2, 2)]
+
+    def cells(self, row):
+        yield shape(row["id"]), row["name"]
+
+    inputs = [write_lines(["id,name", ",a", "k,b"], name) for name in ("left.csv", "right.csv")]
+    job = variant(Rows, records="csv", left_input=1, map_left=cells, map_right=cells)
+    assert [pair for _, pair in run(job, *inputs, on="inline")] == [("b", "b")]
+
+
+@shapes
+@pytest.mark.parametrize(
+    ("left", "right"), [(["7"], [7]), (["7", 8], [7, 8]), (["7", 7], [7]), ([-0.5], ["-.5", -0.5])]
+)
+def test_number_as_text_fails_although_other_keys_match(shape, left, right):
+    with pytest.raises(JobFailed, match="cannot match"):
+        join_parts(shape, left, right)
+
+
+@shapes
+def test_placeholder_among_numbers_is_only_unmatched(shape):
+    assert join_parts(shape, ["unknown", "nan", "", 7], [7, 8]) == [(3, 0)]
+
+
+def test_number_as_text_may_stand_beside_a_number_in_another_part():
+    assert len(list(join_keys([["1", 1], ["2", 2]], [["1", 1], ["3", 3]]))) == 1
 
 
 def test_join_of_different_types_on_workers_keeps_the_older_output():
