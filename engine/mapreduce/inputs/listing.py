@@ -83,8 +83,8 @@ def find_inputs(
 
     Directories and patterns leave out hidden files (`is_hidden`), what a Maildir has besides mail,
     and the outputs of other jobs if there are other files too. A file that can be reached in
-    several ways, as through links, is listed once. Neither standard input nor the data at a URL is
-    read.
+    several ways, as through links, is listed once, or once in each partition such as `day=1`.
+    Neither standard input nor the data at a URL is read.
 
     An error names the file or folder that cannot be used. It is also an error if `selection` leaves
     no file, unless `may_be_empty` is set.
@@ -132,6 +132,10 @@ class _Finder:
         self._inodes: dict[int, int] = {}
         """Bit set of the inodes that were already listed, so that no file is read twice. Each value
         has the bits of 64 consecutive inodes of one device."""
+        self._paths_of: dict[tuple[int, int, int], list[str]] = {}
+        """The paths of the first `_indexed` inputs by their identities. It is only filled once a
+        file in a partition is found again."""
+        self._indexed = 0
         self._folders: dict[int, int] = {}
         """Bit set of the folders that were listed."""
         self._hidden: dict[int, int] = {}
@@ -216,6 +220,8 @@ class _Finder:
                 yield tuple.__new__(InputFile, (path, identity, "", False))  # twice as fast
             elif path == absolute and self._inputs.named.count(path) > 1:
                 raise _given_twice(path, path)
+            elif "=" in path and self._is_in_new_partition(path, identity):
+                yield InputFile(path, identity)
         if not is_empty or self._left_out != left_out:
             return
         if self._unfinished:
@@ -225,6 +231,19 @@ class _Finder:
         _check_outside_archives(name)
         what = "no file matches this pattern" if is_pattern else "no files in it to read"
         raise NotFoundError(f"{name}: {what}.")
+
+    def _is_in_new_partition(self, path: str, identity: tuple[int, int, int]) -> bool:
+        """Return whether a further path to a listed file gives other rows, because a partition
+        column such as `day` has another value than in each of the file's earlier paths."""
+        from engine.mapreduce.inputs.records.partitions import partitions_of
+
+        for entry in self._inputs.between(self._indexed, len(self._inputs)):
+            self._paths_of.setdefault(entry.identity, []).append(entry.path)
+        self._indexed, columns = len(self._inputs), partitions_of(path)
+        return all(
+            any(columns.get(name, value) != value for name, value in partitions_of(earlier).items())
+            for earlier in self._paths_of.get(identity, [path])
+        )
 
     def _without_outputs(self, files: Iterable[_Found]) -> Iterator[_Found]:
         """Yield the files of one INPUT, except for the outputs of other jobs. These are yielded

@@ -155,3 +155,13 @@ def test_resumed_job_keeps_its_columns_in_another_working_directory(monkeypatch)
 
 def test_secrets_of_a_url_are_no_columns():
     assert partitions_of("https://me:pass=word@host/day=1/a.csv?token=x/y") == {"day": "1"}
+
+
+@pytest.mark.parametrize("link", [os.link, os.symlink])
+def test_linked_file_gives_its_rows_once_in_each_partition(link):
+    file = os.path.abspath(write("in/day=1/a.csv", "n,m\n1,2\n"))
+    for name in ("day=1/b.csv", "day=2/a.csv", "day=2/b.csv", "day=3/a.csv", "latest/a.csv"):
+        Path("in", name).parent.mkdir(exist_ok=True)
+        link(file, f"in/{name}")
+    rows = with_partitions("in", "in/day=2", records="csv")
+    assert sorted(row["day"] for row in rows) == ["1", "2", "3"]
