@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -276,11 +276,19 @@ class _PipelineRun:
 
 def _has_ended(loop: Loop, number: int) -> bool:
     try:
-        return bool(loop.until())
+        answer: object = loop.until()
+        if not isinstance(answer, Iterator | AsyncIterator | Awaitable):
+            return bool(answer)
     except JOB_EXCEPTIONS as error:
         failure = JobFailed(explain_error(loop, "until", f"round {number}", error))
         failure.add_note(user_traceback(error))
         raise failure from error
+    if isinstance(answer, Coroutine):
+        answer.close()  # or Python warns that it was never awaited
+    raise UsageError(
+        f"{type(loop).__name__}.until must return True or False, but its result is of type "
+        f"{type(answer).__name__}; write a plain method, without `yield` or `async`."
+    )
 
 
 def _check_size(cls: type[Job], size: int) -> None:

@@ -180,6 +180,17 @@ def test_loop_that_does_not_converge_fails_and_resumes_with_more_rounds():
     assert (Path("out/mr-out-0").read_text(), Path("calls").read_text()) == ("n 4\n", "0123")
 
 
+async def never(self):
+    return False
+
+
+@pytest.mark.parametrize("until", [never, lambda self: (yield False), lambda self: map(bool, [0])])
+def test_condition_that_returns_no_answer_is_refused(until):
+    loop = steps_of(Double, base=Loop, rounds=3, until=until)
+    with pytest.raises(UsageError, match="until must return True or False"):
+        run(steps_of(Words, loop), "in.txt", on="inline")
+
+
 def test_side_step_of_a_loop_reads_the_input_and_its_own_last_result():
     class Next(Job):
         side_result = True

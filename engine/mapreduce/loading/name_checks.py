@@ -5,11 +5,11 @@ from __future__ import annotations
 
 import dis
 from collections.abc import Iterator
-from types import FunctionType
+from types import CodeType, FunctionType
 
 from engine.errors import UsageError
 from engine.mapreduce.job import HOOKS, Job, hooks_of, is_marked, own_members
-from engine.mapreduce.loading.code_references import nested_code, references_of
+from engine.mapreduce.loading.code_references import nested_code
 
 _ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR")
 _CODE = (FunctionType, staticmethod, classmethod, property)
@@ -40,7 +40,7 @@ _WITH_CONTEXT = {
     "cleanup": "write `def end_split(self)` to yield pairs, or `def teardown(self)`, with @hook",
 }
 """Advice for the Hadoop methods `setup` and `cleanup`. These names are common, so the advice is
-only given if the method takes a parameter `context` or `ctx`."""
+only given if the method takes a parameter `context` or `ctx`, or is `cleanup(self)`."""
 
 
 def check_names(cls: type[Job], where: str) -> None:
@@ -76,6 +76,8 @@ def _foreign_advice(name: str, member: object) -> str:
         return ""
     code = function.__code__
     if name in _WITH_CONTEXT and code.co_varnames[1 : code.co_argcount] in (("context",), ("ctx",)):
+        return _WITH_CONTEXT[name]
+    if name == "cleanup" and function is member and code.co_argcount == 1:
         return _WITH_CONTEXT[name]
     if name == "steps" and "MRStep" not in code.co_names:  # not the method of mrjob
         return ""
@@ -135,19 +137,39 @@ def _is_used(cls: type[Job], name: str) -> bool:
     """Return whether the code of a job refers to its method `name`, or has it under another name.
 
     The method's own body does not count, since it may call `super().setup()` or `django.setup()`.
+    Nor does `self.model.setup()` in another method of the job.
     """
     from engine.mapreduce.loading.reachable import Reachable
 
     packages = {base.__module__.partition(".")[0] for base in cls.__mro__} - {"engine", "builtins"}
     reached, members = Reachable([(cls.__name__, cls)], packages), own_members(cls)
-    own, others = set[FunctionType](), set[FunctionType]()
+    others = set[FunctionType]()
     for key, value in (*members, *(one for one in reached.variables if type(one[1]) in _CODE)):
-        (own if key.rpartition(".")[2] == name else others).update(_functions_of(value))
+        if key.rpartition(".")[2] != name:
+            others.update(_functions_of(value))
     method = getattr(cls, name)
     if getattr(method, "__func__", method) in list(others):
         return True
-    names = reached.names
+    own = {one.__code__ for key, value in members if key == name for one in _functions_of(value)}
+    methods = {value.__code__ for _, value in members if type(value) is FunctionType}
+    for top in set(reached.codes) - own:
+        receiver = top.co_varnames[0] if top in methods and top.co_argcount else ""
+        if any(_may_refer(code, name, receiver) for code in nested_code(top)):
+            return True
     texts = (one for top in reached.codes for code in nested_code(top) for one in code.co_consts)
-    if any(name in references_of(one.__code__).names for one in own):
-        names = {found for one in others - own for found in references_of(one.__code__).names}
-    return name in names or (name in texts and not {"getattr", "methodcaller"}.isdisjoint(names))
+    return name in texts and not {"getattr", "methodcaller"}.isdisjoint(reached.names)
+
+
+def _may_refer(code: CodeType, name: str, receiver: str) -> bool:
+    """Return whether code uses `name` other than in `self.model.NAME`. `receiver` is its name for
+    `self`, or "" if it is no method of the job."""
+    if name not in code.co_names:
+        return False
+    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
+    for index, step in enumerate(steps):
+        if step.opcode in dis.hasname and step.argval == name:
+            first, owner = steps[index - 2], steps[index - 1]
+            is_attribute = owner.opname == "LOAD_ATTR" and owner.argval != "__class__"
+            if not (is_attribute and first.argval == receiver):
+                return True
+    return False

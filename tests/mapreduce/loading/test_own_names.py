@@ -268,6 +268,7 @@ class Lines(Job):
         ("reducer_final", lambda self: 0, "teardown"),
         ("combiner", lambda self, key, values: 0, "name it combine"),
         ("cleanup", lambda self, context: 0, "end_split"),
+        ("cleanup", lambda self: 0, "end_split"),
         ("setup", lambda self, context: 0, "@hook"),
     ],
 )
@@ -395,3 +396,40 @@ def test_unmarked_hook_that_only_calls_its_namesake_is_refused():
 
     with pytest.raises(UsageError, match="setup is never called"):
         output(Own)
+
+
+class Model:
+    def setup(self):
+        pass
+
+
+class Starter:
+    def setup(self, job):
+        job.setup()
+
+
+def test_unmarked_hook_is_refused_although_that_of_an_attribute_is_called():
+    class Own(Lines):
+        def __init__(self):
+            super().__init__()
+            self.model = Model()
+            self.model.setup()
+
+        def setup(self):
+            pass
+
+    with pytest.raises(UsageError, match="setup is never called"):
+        output(Own)
+
+
+def test_method_that_its_namesake_in_an_attribute_calls_is_left_alone():
+    class Own(Lines):
+        def __init__(self):
+            super().__init__()
+            self.starter = Starter()
+            self.starter.setup(self)
+
+        def setup(self):
+            pass
+
+    assert output(Own) == (["lines 1"], "")
