@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 
 from engine.errors import UsageError
-from engine.mapreduce.outputs.output_committer import BESIDE, HIDDEN, manifest_paths
+from engine.mapreduce.outputs.output_committer import BESIDE, FORMAT, HIDDEN, manifest_paths
 from engine.mapreduce.outputs.output_formats import SPREADSHEET
 from engine.mapreduce.request import Request
+from engine.storage.result_file import FileKind, ResultFile
 
+MANIFEST_KIND = FileKind("a manifest", lambda head: FORMAT.encode() in head)
 _NAME_BYTES_MAX = 235
 """Limit for the length of a manifest's file name. File systems allow 255 bytes, and its temporary
 name is up to 18 longer."""
@@ -16,14 +18,16 @@ name is up to 18 longer."""
 
 def apply_output_flags(request: Request) -> Request:
     """Check `--manifest` and `--spreadsheet`, and return the request with the output format that
-    `--spreadsheet` implies. Raises UsageError."""
+    `--spreadsheet` implies. Raises UsageError or ResultExists."""
     if request.manifest not in ("", HIDDEN, BESIDE):
         raise UsageError(
             f"--manifest {request.manifest}: give {HIDDEN} for OUT/_manifest.json, "
             f"or {BESIDE} for .OUT.manifest.json in the parent of OUT."
         )
     if request.manifest == BESIDE and "://" not in request.out:
-        _check_parent(manifest_paths(request.out)[-1])
+        _check_parent(path := manifest_paths(request.out)[-1])
+        inputs, force = filter(os.path.isfile, request.inputs), request.force
+        ResultFile("--manifest", path, MANIFEST_KIND, inputs=inputs, force=force, makes_folder=True)
     if not request.spreadsheet:
         return request
     if request.output_format not in ("", "csv", SPREADSHEET):

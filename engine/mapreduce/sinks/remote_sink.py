@@ -30,10 +30,12 @@ from engine.mapreduce.outputs.output_committer import (
     parse_manifest,
     path_beside,
 )
+from engine.mapreduce.outputs.output_flags import MANIFEST_KIND
 from engine.mapreduce.outputs.output_formats import format_of_manifest
 from engine.mapreduce.outputs.output_reader import read_records
 from engine.mapreduce.request import Request
 from engine.mapreduce.sinks.sink import SinkState
+from engine.storage.result_file import existing_file
 
 
 class RemoteSink:
@@ -65,13 +67,25 @@ class RemoteSink:
 
     def prepare(self, request: Request) -> Request:
         """Check that `--manifest` suits the URL and that no input lies inside it, and return the
-        request unchanged. Raises UsageError."""
+        request unchanged. Raises UsageError or ResultExists."""
         if request.manifest == BESIDE and "/" not in self._folder:
             raise UsageError(
                 f"--manifest {BESIDE}: {self.name} has no parent; name a folder in it."
             )
         self._check_outside(request.inputs)
+        if request.manifest == BESIDE and not request.force:
+            self._check_beside()
         return request
+
+    def _check_beside(self) -> None:
+        """Raise ResultExists if another file is in the place of the manifest beside the folder."""
+        with (
+            self._explain_errors(),
+            suppress(FileNotFoundError, PermissionError),
+            self._system.open(self._path(BESIDE), "rb") as file,
+        ):
+            if (head := file.read(1 << 16)) and not MANIFEST_KIND.matches(head):
+                raise existing_file(path_beside(self.name), MANIFEST_KIND)
 
     def _check_outside(self, inputs: tuple[str, ...]) -> None:
         """Raise UsageError if one of the job's input files lies inside the output folder."""

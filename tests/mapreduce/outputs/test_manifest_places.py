@@ -172,3 +172,18 @@ def test_upload_has_the_same_places():
     finally:
         memory.rm("/places", recursive=True)
     assert os.listdir() == ["in.txt"]
+
+
+@pytest.mark.parametrize("is_url", [False, True])
+def test_other_file_beside_the_folder_needs_force(is_url):
+    if is_url:
+        import_or_skip("fsspec", "remote")
+    out, file = f"local://{os.getcwd()}/out" if is_url else "out", Path(PLACES["beside"])
+    file.write_text('{"mine": 1}')
+    with pytest.raises(RefusedError, match="exists and is not a manifest"):
+        run("wordcount", "", out, manifest="beside")
+    assert file.read_text() == '{"mine": 1}'
+    run("wordcount", "", out, manifest="beside", force=True)
+    shutil.rmtree("out")
+    run("wordcount", "", out, manifest="beside")
+    assert sorted(read_output("out")) == COUNTS
