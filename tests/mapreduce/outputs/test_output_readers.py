@@ -21,7 +21,7 @@ ROWS = [
     ["null", 1, 2],
     ['a,"b"\\', -2, 0.5],
     ["é\t#; 日本", 2**40, 1.25],
-    ["two\nlines", 4, -1.0],
+    ["two\nlines\rand a return", 4, -1.0],
 ]
 COLUMNS = ["word", "count", "share"]
 TO_ROWS = {
@@ -57,7 +57,7 @@ WHOLE_FOLDER = {
         for form in FORMATS[1:]
     },
     "spark": {
-        "text": 'spark.read.text("out")',
+        "text": lines_of("spark")["text"].replace("/mr-out-*", ""),
         "csv": lines_of("spark")["csv"].replace("/*.csv", ""),
         "jsonl": 'spark.read.json("out")',
     },
