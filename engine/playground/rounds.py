@@ -56,18 +56,21 @@ class JobProcess:
             )
         self.port = 0
         """Port of the job's status page, or 0 until the job has printed it."""
+        self.query = ""
+        """The end of that page's address, with its token."""
 
     def fetch_status(self) -> dict[str, Any] | None:
         """Return the status of the job, or None if its page does not answer."""
         try:
             if not self.port:
-                found = re.search(rb"status page at http://[\d.]+:(\d+)/", self._log.read_bytes())
+                pattern = rb"status page at http://[\d.]+:(\d+)/(\?token=[\w-]+)\s"
+                found = re.search(pattern, self._log.read_bytes())
                 if found is None:
                     return None
-                self.port = int(found[1])
+                self.port, self.query = int(found[1]), found[2].decode()
             connection = HTTPConnection(HOST, self.port, timeout=1)
             try:
-                connection.request("GET", "/status.json")
+                connection.request("GET", f"/status.json{self.query}")
                 return dict(json.load(connection.getresponse()))
             finally:
                 connection.close()
@@ -243,14 +246,14 @@ class Rounds:
                 }
                 for place, (pid, state) in enumerate(zip(self._pids, states, strict=True))
             ]
-            port = self._job.port if self._job is not None else 0
+            port, query = (self._job.port, self._job.query) if self._job is not None else (0, "")
             return {
                 **self._text,
                 "round": self._number,
                 "phase": self._status.get("phase"),
                 "bytes_done": self._status.get("bytes_done", 0),
                 "deaths": self._status.get("deaths", 0),
-                "status_page": f"http://{HOST}:{port}/" if port else None,
+                "status_page": f"http://{HOST}:{port}/{query}" if port else None,
                 "workers": workers,
                 "history": [dict(entry) for entry in self._history],
                 "compared": self._compared,
