@@ -97,7 +97,7 @@ def hand_to_local_workers(request: Request, workers: int) -> Handover:
         return Handover(FIXED_SEED, threads=threads)
     from engine.mapreduce.loading.program_copy import copy_obstacle, flush_files
     from engine.mapreduce.loading.reachable import Reachable
-    from engine.runtime.workers.threads import can_list_threads, missing_threads
+    from engine.runtime.workers.threads import can_list_threads, describe_threads, missing_threads
 
     cls = request.job or request.loaded
     assert cls is not None
@@ -111,7 +111,7 @@ def hand_to_local_workers(request: Request, workers: int) -> Handover:
     elif not (obstacle := copy_obstacle(reached, missing := missing_threads())):
         _check_stateless(request, reached, workers)
         copy = _copy_function(cls, reached, missing, threads)
-        names = " and ".join(list(dict.fromkeys(one.description for one in missing))[:3])
+        names = describe_threads(missing)
         return keep_here(request)._replace(copy=copy, missing_threads=names, threads=threads)
     _check_stateless(request, reached, workers)
     is_requested = request.on == "spawn" or not request.can_run_inline

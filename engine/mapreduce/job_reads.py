@@ -9,18 +9,18 @@ unseen, so a file also counts if a function of the job names it while it calls o
 from __future__ import annotations
 
 import os
-import re
 import stat
 import sys
 from _thread import allocate_lock, get_ident
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Mapping
 from itertools import islice
-from types import CodeType, FrameType, FunctionType, MethodDescriptorType, WrapperDescriptorType
+from types import CodeType, FrameType, FunctionType
 
 from engine.kernels.checksum import crc32c
 from engine.mapreduce.job import Job, own_members
+from engine.mapreduce.library_calls import given_path, may_read_unseen, named_files
 from engine.mapreduce.loading.job_sources import ENGINE_FOLDER, is_user_file
+from engine.runtime.system import KERNEL_FOLDERS
 from engine.static_typing import Any
 
 Read = tuple[str, str]
@@ -33,9 +33,7 @@ HASHED_BYTES_MAX = 1 << 20
 """Size of the largest file that is compared by its contents, and not by its size and times."""
 TREE_FILES_MAX = 10_000
 """Number of files from which a folder always counts as changed."""
-_UNSEEN_READERS = ("_sqlite3", "dbm", "shelve", "sqlite3", "subprocess")
 _POOLS = ("concurrent.futures.thread", "multiprocessing.pool")
-_PATH_MAX, _ITEMS_MAX = 4096, 100
 
 _recorders: list[ReadRecorder] = []
 _lock = allocate_lock()
@@ -112,7 +110,7 @@ class ReadRecorder:
     ) -> None:
         self._packages = tuple(package for package in packages if package != "engine")
         self._codes, self._environment = codes, environment
-        self._own_folders = ("/dev/", "/proc/", "/sys/", *filter(None, [own_folder]))
+        self._own_folders = (*KERNEL_FOLDERS, *filter(None, [own_folder]))
         self._created: set[str] = set()
         self._names: set[str] = set()
         self._unreported: list[tuple[str, str | None]] = []
@@ -285,57 +283,12 @@ def _watch_calls(code: CodeType) -> None:
 
 
 def _on_call(code: CodeType, offset: int, function: Any, first: Any) -> object:
-    """Record the files that the job's code may pass to a library in this call.
-
-    Python shows only the `first` argument, so the function's constants and variables stand in for
-    the others. A place in the code is examined again only while its first argument is a file.
-    """
-    if not _may_read_unseen(function):
+    """Record the files that the job's code may pass to a library in this call. A place in the code
+    is examined again only while the `first` argument there names files."""
+    if not may_read_unseen(function):
         return sys.monitoring.DISABLE
-    frame = sys._getframe(1)
-    given = next(_texts([first], 0), "")
-    is_tree = given.strip("./") and (os.path.isdir(given) or re.search(r"\*.*\.\w+$", given))
-    reads = [(TREE if is_tree else FILE, given)] if is_tree or os.path.isfile(given) else []
-    again = None if reads else sys.monitoring.DISABLE
-    if not reads:
-        variables = *frame.f_locals.values(), *map(frame.f_globals.get, code.co_names)
-        for text in _texts([first, *code.co_consts, *variables], 2):
-            words = (text, *re.findall(r"[\w./-]+\.\w+", text))  # as in SQL or a command
-            reads += [(FILE, word) for word in words if os.path.isfile(word)]
-    for recorder in _recorders:
-        for read in reads:
-            recorder.add(*read)
-    return again
-
-
-def _may_read_unseen(function: Any) -> bool:
-    """Return whether a callable is a library's. Only its type is asked if it is no function, since
-    an object may answer to any attribute."""
-    if type(function) in (MethodDescriptorType, WrapperDescriptorType):
-        function = function.__objclass__
-    kind = type(function)
-    is_function = kind.__name__.endswith(("function", "method")) or issubclass(kind, type)
-    module = getattr(function if is_function else kind, "__module__", None)
-    if module is None:  # a compiled method
-        module = type(getattr(function, "__self__", None)).__module__
-    package = str(module).partition(".")[0]
-    if package in sys.stdlib_module_names:
-        return package in _UNSEEN_READERS or function is os.system
-    return package != "engine" and not is_user_file(
-        getattr(sys.modules.get(str(module)), "__file__", "")
-    )
-
-
-def _texts(values: Iterable[Any], depth: int) -> Iterator[str]:
-    """Yield the texts and paths among `values`, and down to `depth` inside small containers and
-    the job."""
-    for value in values:
-        kind = type(value)
-        if issubclass(kind, str | os.PathLike):
-            with suppress(Exception):  # the `__fspath__` of a library may raise anything
-                if len(text := os.fsdecode(value)) < _PATH_MAX:
-                    yield text
-        elif depth and kind in (list, tuple, dict) and len(value) <= _ITEMS_MAX:
-            yield from _texts(list(value.values() if kind is dict else value), depth - 1)
-        elif depth and issubclass(kind, Job):
-            yield from _texts(list(vars(value).values()), depth - 1)
+    given = given_path(first)
+    for path in [given] if given else named_files(first, sys._getframe(1)):
+        for recorder in _recorders:
+            recorder.add(FILE if os.path.isfile(path) else TREE, path)
+    return None if given else sys.monitoring.DISABLE

@@ -199,8 +199,6 @@ def run(
       given. On Spark, `scratch` can be a URL.
     * `options` is a dict that replaces `--set`. It also takes the CSV flags, as in
       `{"csv-quote": "none"}`.
-    * `on="spawn"` asks for workers that are new processes, as a program needs to use every core on
-      macOS. They lack the settings that the program has made inside libraries.
     * `on` can also be a `SparkSession`. The program's active session is used if `on` is "spark", or
       the address of that session's master. `conf` is a dict of settings for a new session.
     * `memory` is in bytes, and `output_format` is `--format`.

@@ -54,6 +54,14 @@ class NotForWorkers(UsageError):
             "processes all the same, which lack the settings that the program has made in libraries"
         )
 
+    @classmethod
+    def stalled(cls, threads: str) -> NotForWorkers:
+        """Return the error for a copy that waits for one of the program's `threads`."""
+        return cls(
+            f"has stalled in a copy of its program, which lacks {threads}; start what it needs in "
+            "the hook setup, and not before the job"
+        )
+
 
 class ChangesProgram(NotForWorkers):
     """Error for a job that changes a variable of its program. What workers have done is wrong."""

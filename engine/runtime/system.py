@@ -44,6 +44,9 @@ TCP_INFO = 11 if IS_LINUX else 0
 """The socket option that returns Linux's `struct tcp_info`; 0 on systems without it."""
 _SOL_LOCAL, _LOCAL_PEERPID = 0, 2  # of macOS
 
+KERNEL_FOLDERS = ("/dev/fd/", "/proc/", "/sys/")
+"""Folders whose files show the state of the system, and hold no data."""
+
 
 def new_poller() -> epoll | PollSet:
     """Return an epoll object or its substitute. Both take the masks `select.POLLIN` and so on."""

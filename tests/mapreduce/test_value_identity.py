@@ -247,3 +247,9 @@ def test_line_breaks_pass_through_steps_and_in_texts_that_are_the_output():
         (yielding([(None, "a\nb"), ("c\nd", None)]), ["a", "b", "c", "d"]),
     ]:
         assert list(run(job, "in.txt", out="out", force=True, **INLINE)) == lines
+
+
+def test_job_that_expects_partition_columns_beside_its_list_is_refused():
+    job = yielding([], records="parquet", parquet_columns=("n",), partition_columns=True)
+    with pytest.raises(UsageError, match="list them in parquet_columns"):
+        run(job, "in.txt", **INLINE)

@@ -201,7 +201,7 @@ MAY_USE_LINUX = (
     # These use Linux only if `has_pidfd`.
     *(
         f"engine/runtime/workers/{name}"
-        for name in ("descriptors", "memory_map", "threads", "zygote")
+        for name in ("descriptors", "memory_map", "stalls", "threads", "zygote")
     ),
     "engine/mapreduce/loading/mapped_arrays.py",  # has a fallback for other systems
     "engine/storage/files.py",  # chooses the call that syncs

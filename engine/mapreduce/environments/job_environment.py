@@ -244,10 +244,7 @@ def _run(server: Server, scheduler: Scheduler, environment: JobEnvironment) -> J
         wake_at = server.run_once()
         if scheduler.outcome is None:
             if stalls is not None and stalls.has_stalled(_busy_workers(scheduler)):
-                raise NotForWorkers(
-                    f"has stalled in a copy of its program, which lacks {missing}; start what it "
-                    "needs in the hook setup, and not before the job"
-                )
+                raise NotForWorkers.stalled(missing)
             environment.urgency = scheduler.urgency()
             environment.wait(wake_at)
     return scheduler.outcome

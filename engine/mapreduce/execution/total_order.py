@@ -7,9 +7,7 @@ record may crash or hang.
 
 from __future__ import annotations
 
-import math
 import os
-import select
 import socket
 import sys
 from collections import deque
@@ -44,7 +42,7 @@ from engine.record import Record
 from engine.runtime.interpreter import import_name
 from engine.runtime.packets import receive_packet, send_packet
 from engine.runtime.workers.fresh_process import FreshProcess
-from engine.runtime.workers.stalls import INTERVAL_SECONDS, StallWatch
+from engine.runtime.workers.stalls import Stalled, wait_for_process
 from engine.runtime.workers.supervisor import Supervisor
 from engine.wire.codec import decode, encode
 
@@ -345,12 +343,14 @@ def _sample_in_child(
     found: list[Sample] = []
     has_begun = ended = False
     try:
-        poll = select.poll()
-        poll.register(channel, select.POLLIN)
-        poll.register(child.sentinel, select.POLLIN)  # a pool of the job may keep the socket open
-        limit = None if timeout is None else min(timeout * 1000, (1 << 31) - 1)
-        copy = child.pid if lacks_threads else 0
-        while ready := _wait(poll, limit if has_begun and len(found) < count else None, copy):
+        # A pool of the job may keep the socket open after the process has ended.
+        sources = channel.fileno(), child.sentinel
+        while True:
+            limit = timeout if has_begun and len(found) < count else None
+            if not (
+                ready := wait_for_process(child.pid if lacks_threads else None, sources, limit)
+            ):
+                break
             packet = receive_packet(channel) if channel.fileno() in ready else b""
             if not packet:
                 ended = True
@@ -361,25 +361,14 @@ def _sample_in_child(
                 raise NotForWorkers(keys)
             if keys is not None:
                 found.append(keys)
+    except Stalled:
+        raise NotForWorkers.stalled("a thread") from None
     finally:
         if not ended:
             child.kill()
         channel.close()
         killed = was_killed(child.reap()) and ended
     return found if has_begun or killed else None, killed
-
-
-def _wait(poll: select.poll, limit_ms: float | None, copy: int) -> dict[int, int]:
-    """Return the events of `poll`, or none after the limit. Raise NotForWorkers if the process with
-    the pid `copy` stalls meanwhile; 0 stands for none."""
-    if not copy:
-        return dict(poll.poll(limit_ms))
-    stalls, left_ms = StallWatch(), limit_ms or math.inf
-    while left_ms > 0 and not (ready := poll.poll(min(left_ms, 1000 * INTERVAL_SECONDS))):
-        left_ms -= 1000 * INTERVAL_SECONDS
-        if stalls.has_stalled({copy: None}):
-            raise NotForWorkers("waits for a thread of its program")
-    return dict(ready)
 
 
 def _send_samples(

@@ -9,6 +9,7 @@ state as the first.
 from __future__ import annotations
 
 import io
+import os
 import re
 from collections.abc import Callable
 from contextlib import suppress
@@ -24,8 +25,9 @@ from engine.mapreduce.loading.written_files import is_engine_file
 from engine.mapreduce.request import NotForWorkers
 from engine.runtime.workers.descriptors import exclusive_descriptors, list_descriptors
 from engine.runtime.workers.process_copy import ProcessState, fork_copy
+from engine.runtime.workers.stalls import Stalled, wait_for_process
 from engine.runtime.workers.thread_pools import limit_loaded_pools
-from engine.runtime.workers.threads import MissingThread
+from engine.runtime.workers.threads import MissingThread, describe_threads
 from engine.runtime.workers.zygote import Fork
 
 _STATEFUL_TYPES = (
@@ -127,14 +129,27 @@ class ProgramCopy:
         forked. Raises NotForWorkers if one of the `missing` threads makes that unsafe."""
 
         def run_in_copy() -> None:
+            os.write(started, b"!")
             use_copied_class(self._enter_worker)
             limit_loaded_pools(self._threads)
             run()
 
+        signal, started = os.pipe()
         try:
-            return fork_copy(title, run_in_copy, has_threads=any(one.thread for one in missing))
+            zygote = fork_copy(title, run_in_copy, has_threads=any(one.thread for one in missing))
+            if missing:  # a library's handler for forks may wait for one
+                wait_for_process(zygote.pid, (signal, zygote.sentinel), None)
+        except Stalled:
+            zygote.kill()
+            zygote.join()
+            zygote.close()
+            raise NotForWorkers.stalled(describe_threads(missing)) from None
         except TimeoutError:
             raise NotForWorkers.without_copies("another thread may be using OpenBLAS") from None
+        finally:
+            os.close(signal)
+            os.close(started)
+        return zygote
 
     def _enter_worker(self) -> type[Job]:
         """Restore the program's state in a newly forked worker, and return the job's class."""

@@ -5,6 +5,9 @@ Such a wait cannot always be told from a slow one. So the less can end it, the s
 
 from __future__ import annotations
 
+import math
+import select
+from collections.abc import Iterable
 from contextlib import suppress
 from time import monotonic
 
@@ -69,6 +72,23 @@ class StallWatch:
         else:
             limit = WAITING_SECONDS
         return _Sample(position, cpu_ns, before.used + INTERVAL_SECONDS / limit)
+
+
+class Stalled(Exception):
+    """A process has stalled."""
+
+
+def wait_for_process(pid: int | None, sources: Iterable[int], timeout: float | None) -> set[int]:
+    """Wait for descriptors to become readable, and return those that are; none after `timeout`
+    seconds. If a `pid` is given, raise Stalled if that process stalls first."""
+    poll, watch, deadline = select.poll(), StallWatch(), monotonic() + (timeout or math.inf)
+    for descriptor in sources:
+        poll.register(descriptor, select.POLLIN)
+    step_ms = 1000 * min(INTERVAL_SECONDS, timeout or math.inf)
+    while not (ready := poll.poll(step_ms)) and monotonic() < deadline:
+        if pid is not None and watch.has_stalled({pid: None}):
+            raise Stalled
+    return {descriptor for descriptor, _ in ready}
 
 
 def _wait_of(thread: int) -> int:

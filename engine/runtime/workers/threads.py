@@ -75,6 +75,11 @@ def missing_threads() -> list[MissingThread]:
     return missing + [one for one in _native_threads(others, memory) if one]
 
 
+def describe_threads(threads: list[MissingThread]) -> str:
+    """Name the first few of these threads, for a message."""
+    return " and ".join(list(dict.fromkeys(one.description for one in threads))[:3])
+
+
 def frames_of(thread: Any) -> Iterator[FrameType]:
     """Yield the call stack of a `threading.Thread`, the innermost frame first."""
     frame = sys._current_frames().get(thread.ident)

@@ -14,12 +14,11 @@ pytestmark = [needs_linux, pytest.mark.new_interpreters]
 JOB = """
     import threading, time
     ended = []
-    def beside(function):
+    def beside(function, daemon=True):
         def repeat():
             while not ended:
                 function()
-        (thread := threading.Thread(target=repeat, name="other", daemon=True)).start()
-        return thread
+        threading.Thread(target=repeat, name="other", daemon=daemon).start()
     {}
     class Work(Job):
         {}
@@ -76,8 +75,7 @@ BUSY = {
     "logs": ("import logging; logging.basicConfig(filename=os.devnull); "
         "beside(lambda: logging.error('x'))", "logging.error(line)"),
     "multiplies": ("import numpy; a = numpy.ones((300, 300)); beside(lambda: a @ a)", "a @ a"),
-    "runs jobs": ("import atexit; "
-        "atexit.register(beside(lambda: globals().get('is_on_workers', int)()).join)", "pass"),
+    "runs jobs": ("beside(lambda: globals().get('is_on_workers', int)(), False)", "pass"),
 }  # fmt: skip
 
 
@@ -129,6 +127,7 @@ WAITS = {
     "with a timeout": (f"{SUBMIT}.result(1e6)", "pass"),
     "in a loop": (f"wait_until({SUBMIT}.done, None)", "pass"),
     "in setup": ("pass", f"setup = hook(lambda self: {SUBMIT}.result())"),
+    "in the fork": ("pass", f"os.register_at_fork(after_in_child=lambda: {SUBMIT}.result())"),
     "in teardown": ("pass", f"teardown = hook(lambda self: {SUBMIT}.result())"),
     "while sampling": (
         f"{SUBMIT}.result()",
