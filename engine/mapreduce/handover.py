@@ -50,6 +50,9 @@ class Handover(Record):
     turn. None if the workers are new processes."""
     state: ProgramState | None = None
     """The code and values that are sent to workers which are new processes."""
+    uses_libraries: bool = False
+    """True if the job reaches an installed package, which may hold data that no
+    digest of a variable covers."""
     missing_threads: str = ""
     """Description of the program's threads that forked workers lack and might wait for."""
     threads: int = 1
@@ -72,9 +75,15 @@ def expected_hash_seed(request: Request) -> str:
     return FIXED_SEED if is_fixed and request.on != "inline" else own_hash_seed()
 
 
-def keep_here(request: Request) -> Handover:
+def keep_here(request: Request, reached: Reachable | None = None) -> Handover:
     """Return the `Handover` for a job that runs in this process, so that nothing has to be sent."""
-    return Handover(own_hash_seed(), digest_variables(request))
+    cls = request.job or request.loaded
+    if reached is None and cls is not None and request.can_resume and request.app not in BUILT_IN:
+        from engine.mapreduce.loading.reachable import Reachable
+
+        reached = Reachable.from_job(cls)
+    uses_libraries = reached is not None and reached.uses_libraries
+    return Handover(own_hash_seed(), digest_variables(request), uses_libraries=uses_libraries)
 
 
 def note_fallback(request: Request) -> None:
@@ -112,7 +121,9 @@ def hand_to_local_workers(request: Request, workers: int) -> Handover:
         _check_stateless(request, reached, workers)
         copy = _copy_function(cls, reached, missing, threads)
         names = describe_threads(missing)
-        return keep_here(request)._replace(copy=copy, missing_threads=names, threads=threads)
+        return keep_here(request, reached)._replace(
+            copy=copy, missing_threads=names, threads=threads
+        )
     _check_stateless(request, reached, workers)
     is_requested = request.on == "spawn" or not request.can_run_inline
     if request.step[0] > 1 and _module_of(request) in _fallbacks and not _class_of_program(request):
@@ -189,8 +200,9 @@ def _send(request: Request, reached: Reachable) -> Handover:
     """Collect the job's code and variables for workers that are new processes. Raises NotForWorkers
     if they cannot be sent."""
     cls = _class_of_program(request)
+    handover = keep_here(request, reached)._replace(hash_seed=FIXED_SEED)
     if cls is None:
-        return Handover(FIXED_SEED)
+        return handover
     from engine.mapreduce.loading.capture import capture_state
 
     state = capture_state(
@@ -200,7 +212,7 @@ def _send(request: Request, reached: Reachable) -> Handover:
         on_spark=request.is_on_spark,
         reads_objects=request.has_memory_inputs,
     )
-    return Handover(FIXED_SEED, digest_variables(request), state=state)
+    return handover._replace(state=state)
 
 
 def digest_variables(request: Request, step: type[Job] | None = None) -> dict[str, str] | None:

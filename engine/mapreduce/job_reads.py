@@ -14,25 +14,31 @@ import sys
 from _thread import allocate_lock, get_ident
 from collections.abc import Iterable, Mapping
 from itertools import islice
-from types import CodeType, FrameType, FunctionType
+from types import BuiltinFunctionType, CodeType, FrameType, FunctionType
 
 from engine.kernels.checksum import crc32c
 from engine.mapreduce.job import Job, own_members
-from engine.mapreduce.library_calls import given_path, may_read_unseen, named_files
+from engine.mapreduce.library_calls import given_path, may_read_unseen, named_files, path_text
 from engine.mapreduce.loading.job_sources import ENGINE_FOLDER, is_user_file
 from engine.runtime.system import KERNEL_FOLDERS
 from engine.static_typing import Any
 
 Read = tuple[str, str]
 
-FILE, NAMES, TREE, VARIABLE, CHANGED = "file:", "names:", "tree:", "variable:", "changed:"
-"""The kinds of reads: a file, the names in a folder, all files of a folder or a pattern, and an
-environment variable. `CHANGED` names a variable of the program that the job has changed, and which
-a resumed job would lack."""
+FILE, HAS_DATA, NAMES, TREE, VARIABLE = "file:", "has data:", "names:", "tree:", "variable:"
+"""The kinds of reads: a file; whether there is one that is not empty; the names in a folder; all
+files of a folder or a pattern; and an environment variable."""
+CHANGED = "changed:"
+"""Marks a variable of the program that the job has changed, and which a resumed job would lack."""
 HASHED_BYTES_MAX = 1 << 20
 """Size of the largest file that is compared by its contents, and not by its size and times."""
 TREE_FILES_MAX = 10_000
 """Number of files from which a folder always counts as changed."""
+_INQUIRIES = {
+    **dict.fromkeys(("access", "exists", "is_file", "isfile", "lexists"), HAS_DATA),
+    **dict.fromkeys(("getmtime", "getsize", "stat"), FILE),
+}
+"""The functions of `os` and `pathlib` that look at a file without opening it, and their reads."""
 _POOLS = ("concurrent.futures.thread", "multiprocessing.pool")
 
 _recorders: list[ReadRecorder] = []
@@ -65,6 +71,8 @@ def _digest(name: str, environment: Mapping[str, str]) -> str:
             from hashlib import sha256  # the value may be a secret
 
             return sha256(os.fsencode(environment[subject])).hexdigest()[:16]
+        if name.startswith(HAS_DATA):  # an empty file only marks, for example, that work is done
+            return "yes" if os.path.isfile(subject) and os.path.getsize(subject) else ""
         if name.startswith(CHANGED):
             return ""
         found = sorted(os.listdir(subject)) if name.startswith(NAMES) else _tree(subject)
@@ -112,6 +120,8 @@ class ReadRecorder:
         self._codes, self._environment = codes, environment
         self._own_folders = (*KERNEL_FOLDERS, *filter(None, [own_folder]))
         self._created: set[str] = set()
+        self._appended: set[str] = set()
+        self._read_by_python: set[str] = set()
         self._names: set[str] = set()
         self._unreported: list[tuple[str, str | None]] = []
         self._other_threads = sys._current_frames().keys() - {get_ident()}
@@ -138,19 +148,24 @@ class ReadRecorder:
         return tuple(
             (name, _digest(name, self._environment) if digest is None else digest)
             for name, digest in reads
+            if not self._is_only_written(name)
         )
 
     def add(self, kind: str, subject: str) -> None:
         """Record a read, unless it is of a file that the job has made."""
-        if kind in (FILE, NAMES, TREE):
+        if kind not in (VARIABLE, CHANGED):
             path = os.path.join(_working_folder(), subject)
             if path.startswith(self._own_folders) or os.path.normpath(path) in self._created:
                 return
             subject = subject if _working_folder() == self._folder else path
         if (name := kind + subject) not in self._names:
             self._names.add(name)
-            is_later = kind in (VARIABLE, CHANGED)
+            is_later = kind in (VARIABLE, HAS_DATA, CHANGED)  # the job may set or write these
             self._unreported.append((name, None if is_later else _digest(name, {})))
+
+    def add_unseen(self, path: str) -> None:
+        """Record a file, folder or pattern that a library may read."""
+        self.add(FILE if os.path.isfile(path) else TREE, path)
 
     def is_own(self, path: str) -> bool:
         """Return whether a source file is part of the job's code."""
@@ -184,12 +199,33 @@ class ReadRecorder:
             path = os.fsdecode(subject or ".")
             if event == "tempfile.mkdtemp":
                 self._own_folders += (path,)
-            elif event != "open":
+            elif event == "open":
+                self._on_open(path, arguments[2])
+            elif not self._is_in_library(frame):  # libraries list the import path, for example
                 self.add(NAMES, path)
-            elif arguments[2] & (os.O_TRUNC | os.O_EXCL):
-                self._created.add(os.path.normpath(os.path.join(_working_folder(), path)))
-            elif arguments[2] & os.O_ACCMODE != os.O_WRONLY:
-                self.add(FILE, path)
+
+    def _on_open(self, path: str, flags: int) -> None:
+        absolute = os.path.normpath(os.path.join(_working_folder(), path))
+        if flags & (os.O_TRUNC | os.O_EXCL):
+            self._created.add(absolute)
+        elif flags & os.O_ACCMODE == os.O_WRONLY:
+            self._appended.add(absolute)
+        else:
+            self._read_by_python.add(absolute)
+            self.add(FILE, path)
+
+    def _is_only_written(self, name: str) -> bool:
+        """Return whether a file that was named to a library has turned out to be a log."""
+        path = os.path.normpath(os.path.join(self._folder, name.removeprefix(FILE)))
+        is_written = path in self._appended or path in self._created
+        return is_written and path not in self._read_by_python
+
+    def _is_in_library(self, frame: FrameType | None) -> bool:
+        while frame is not None and not self.is_own(path := frame.f_code.co_filename):
+            if "-packages/" in path:
+                return True
+            frame = frame.f_back
+        return False
 
 
 def constructors_of(cls: type[Job]) -> list[CodeType]:
@@ -220,7 +256,7 @@ def _record_variable(environment: Any, name: Any) -> Any:
     # These read all variables, to start a command or to find a proxy.
     if (
         frame
-        and type(name) is str
+        and type(name) in (str, bytes)
         and frame.f_globals.get("__name__")
         not in (
             "subprocess",
@@ -229,7 +265,7 @@ def _record_variable(environment: Any, name: Any) -> Any:
     ):
         for recorder in _recorders:
             if recorder.is_job_running(frame):
-                recorder.add(VARIABLE, name)
+                recorder.add(VARIABLE, os.fsdecode(name))
     return _read_variable(environment, name)
 
 
@@ -285,10 +321,18 @@ def _watch_calls(code: CodeType) -> None:
 def _on_call(code: CodeType, offset: int, function: Any, first: Any) -> object:
     """Record the files that the job's code may pass to a library in this call. A place in the code
     is examined again only while the `first` argument there names files."""
+    if type(function) in (FunctionType, BuiltinFunctionType) and (
+        kind := _INQUIRIES.get(function.__name__)
+    ):
+        is_of_files = str(function.__module__).startswith(("genericpath", "pathlib", "posix"))
+        if is_of_files and (path := path_text(first)):
+            for recorder in _recorders:
+                recorder.add(kind, path)
+            return None
     if not may_read_unseen(function):
         return sys.monitoring.DISABLE
     given = given_path(first)
     for path in [given] if given else named_files(first, sys._getframe(1)):
         for recorder in _recorders:
-            recorder.add(FILE if os.path.isfile(path) else TREE, path)
+            recorder.add_unseen(path)
     return None if given else sys.monitoring.DISABLE

@@ -19,24 +19,51 @@ from engine.mapreduce.loading.job_sources import is_user_file
 from engine.static_typing import Any
 
 _UNSEEN_READERS = ("_sqlite3", "dbm", "shelve", "sqlite3", "subprocess")
-_PATH_MAX, _ITEMS_MAX = 4096, 100
+_PATH_MAX, _ITEMS_MAX, _FOLDERS_MAX = 4096, 100, 10
 
 
 def given_path(argument: Any) -> str:
     """Return the file, folder or pattern of files that an argument names, or ""."""
-    text = next(_texts([argument], 0), "")
-    is_pattern = re.fullmatch(r"[\w./*-]*\*[\w./-]*\.\w+", text)
-    return text if text.strip("./") and (is_pattern or os.path.exists(text)) else ""
+    text = path_text(argument)
+    return text if text.strip("./") and (_is_pattern(text) or os.path.exists(text)) else ""
+
+
+def path_text(argument: Any) -> str:
+    """Return an argument as the text of a path, or "" if it cannot be one."""
+    return next(_texts([argument], 0), "")
+
+
+def _is_pattern(text: str) -> bool:
+    return bool(re.fullmatch(r"[\w./*=-]+\.\w+", text)) and "*" in text
 
 
 def named_files(argument: Any, frame: FrameType) -> Iterator[str]:
-    """Yield the files that an argument or the function in `frame` names, also inside SQL or a
-    command."""
+    """Return the files and patterns that an argument or the function in `frame` names: also inside
+    SQL or a command, and below a folder that it names."""
     code = frame.f_code
     variables = *frame.f_locals.values(), *map(frame.f_globals.get, code.co_names)
-    for text in _texts([argument, *code.co_consts, *variables], 2):
-        words = (word for word in re.findall(r"[\w./-]+", text) if "." in word.strip("."))
-        yield from filter(os.path.isfile, (text, *words))
+    texts = set(_texts([argument, *code.co_consts, *variables], 2))
+    words = {word for text in texts for word in re.findall(r"[\w./*-]+", text)}
+    names = texts | {word for word in words if "." in word.strip(".")}
+    folders = [text for text in texts if text.strip("./") and os.path.isdir(text)]
+    names |= {f"{folder}/{name.lstrip('/')}" for folder in folders[:_FOLDERS_MAX] for name in names}
+    return (name for name in sorted(names) if _is_pattern(name) or os.path.isfile(name))
+
+
+def files_of_program() -> Iterator[str]:
+    """Yield the files that the program may have given to a library before it started its job.
+
+    These are the ones that its running functions name, except for those that it has open for
+    writing.
+    """
+    from engine.runtime.workers.descriptors import list_descriptors
+
+    written = {one.path for one in list_descriptors() if one.is_written_file}
+    frame: FrameType | None = sys._getframe()
+    while frame := frame and frame.f_back:
+        for path in named_files(None, frame) if is_user_file(frame.f_code.co_filename) else ():
+            if os.path.realpath(path) not in written and not path.endswith(".py"):
+                yield path
 
 
 def may_read_unseen(function: Any) -> bool:

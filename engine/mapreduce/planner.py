@@ -315,14 +315,19 @@ class _Planner:
         if not _records_reads(request):
             return _create_checked_job(self._class, self._app, options, request), options
         from engine.mapreduce.job_reads import ReadRecorder, constructors_of
+        from engine.mapreduce.library_calls import files_of_program
 
         packages = self._class.__module__.split(".")[:1]
         with ReadRecorder(packages, constructors_of(self._class)) as recorder:
             job = _create_checked_job(self._class, self._app, options, request)
-        self._reads = recorder.take()
-        # The digests of a program's variables, and those of steps, cover what an import has read.
-        if self._handover.variables is None and place_of(self._class) is None:
-            self._reads += tuple(import_reads.items())
+        handover, imported = self._handover, import_reads.items()
+        if handover.variables is None and place_of(self._class) is None:
+            self._reads = tuple(imported)
+        elif handover.uses_libraries:  # otherwise digests of variables cover what came before
+            self._reads = tuple(read for read in imported if not read[0].endswith(".py"))
+            for path in files_of_program() if handover.variables is not None else ():
+                recorder.add_unseen(path)
+        self._reads += recorder.take()
         return job, options
 
     def _take_fingerprint(self, job: Job) -> None:

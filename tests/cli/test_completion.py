@@ -34,7 +34,7 @@ from engine_cmd.main import VERBS, dispatch
         ("engine mr run wo", "wordcount", True),
         ("engine mr run wordcount a b ", "", True),
         ("engine mr run wordcount a --workers ", "", False),
-        ("engine mr run wordcount a --on ", "inline local spark", False),
+        ("engine mr run wordcount a --on ", "inline local spawn spark", False),
         ("engine mr run wordcount a --format=p", "parquet pairs", False),
         ("engine mr run wordcount a --compress z", "zstd", False),
         ("engine mr run wordcount a --manifest ", "hidden beside", False),

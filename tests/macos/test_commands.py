@@ -32,7 +32,7 @@ WITH_256_FILES = ["sh", "-c", 'ulimit -Sn 256 && exec "$@"', "sh"]
 TMPDIR_BYTES = 49
 """Length of /var/folders/…/T/."""
 JOB = """
-import os, re, select
+import os, re, select, sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from engine.mapreduce import Job, Sum, run
@@ -47,7 +47,8 @@ class Words(Job):
 
 if __name__ == "__main__":
     with ThreadPoolExecutor() as pool:
-        print(sorted(pool.submit(run, Words, "texts", workers=2).result()))
+        on = "".join(sys.argv[1:])
+        print(sorted(pool.submit(run, Words, "texts", workers=2, on=on).result()))
 """
 HANG = 'Path("go").exists() or Path(f"{os.getpid()}.pid").touch() or re.match("(a+)+b", "a" * 99)'
 """Statement that holds the GIL for ever, so that no Python thread could end the process."""
@@ -170,6 +171,11 @@ def test_killed_worker_is_replaced() -> None:
     write_job('Path("once").exists() or Path("once").touch() or os.kill(os.getpid(), 9)')
     engine(RUN_JOB)
     assert output() == COUNTS
+    Path("once").unlink()
+    assert execute([sys.executable, "job.py", "spawn"]) == (0, f"{COUNTS}\n", "")
+
+
+def test_program_runs_its_job_itself_unless_it_asks_for_new_processes() -> None:
     code, printed, notices = execute([sys.executable, "job.py"])
     assert (code, printed) == (0, f"{COUNTS}\n")
     [notice] = notices.splitlines()
@@ -189,7 +195,7 @@ def test_run_has_several_workers_which_end_with_a_killed_program() -> None:
     write_job(HANG)
     for path in Path("texts").iterdir():
         path.write_text("word\n" * 500_000)
-    kill_when(lambda: len(list(Path().glob("*.pid"))) == 2, [sys.executable, "job.py"])
+    kill_when(lambda: len(list(Path().glob("*.pid"))) == 2, [sys.executable, "job.py", "spawn"])
 
 
 def test_mr_chaos() -> None:

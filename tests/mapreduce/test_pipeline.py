@@ -25,7 +25,7 @@ from engine.mapreduce import Job, Pipeline, main
 def called(step):
     with open("calls", "a") as file:
         file.write(step)
-    if os.environ.get("KILL_AT") == step:
+    if os.environ._data.get(b"KILL_AT") == step.encode():  # unseen, or a resume starts over
         os.kill(os.getpid(), signal.SIGKILL)
 
 

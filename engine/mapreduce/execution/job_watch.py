@@ -11,6 +11,7 @@ from time import thread_time_ns
 
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.execution.program_variables import ProgramVariables
+from engine.mapreduce.job import Job
 from engine.mapreduce.job_reads import CHANGED, FILE, Read, ReadRecorder
 from engine.mapreduce.loading.introspection import database_path
 from engine.mapreduce.loading.random_states import RandomStreams
@@ -33,6 +34,7 @@ class JobWatch:
         """The time that a comparison of the variables takes."""
         self._reached = reached
         self._recorder: ReadRecorder | None = None
+        self._worker: tuple[Job, JobConfig] | None = None
         self._random: RandomStreams | None = None
         self._stack = ExitStack()
         self._compared_at: int | None = None
@@ -51,10 +53,9 @@ class JobWatch:
             for path in filter(None, (_file_read_by(one) for _, one in self._reached.handles)):
                 recorder.add(FILE, path)
 
-    def enter_worker(self, config: JobConfig) -> None:
+    def enter_worker(self, job: Job, config: JobConfig) -> None:
         """Give the job random numbers of its own, and fail its tasks if it changes a variable."""
-        generators = (generator for _, generator in self._reached.generators)
-        self._random = RandomStreams(generators, is_only_worker=config.has_one_worker)
+        self._worker = job, config
 
     def stop(self) -> None:
         """Stop recording."""
@@ -65,10 +66,21 @@ class JobWatch:
         has run, and may have changed variables, as it does in every worker."""
         if self._compared_at is None:
             started_at = thread_time_ns()
-            self.variables.remember()
+            created = self.variables.remember()
             self._note_cost(started_at)
+            if self._worker is not None and self._random is None:
+                self._random = self._random_streams(*self._worker, created)
         if self._random is not None:
             self._random.begin_task(number)
+
+    def _random_streams(self, job: Job, config: JobConfig, created: list[object]) -> RandomStreams:
+        """Return the streams of the program's generators, and of those that the job has made."""
+        own = [value for name, value in vars(job).items() if not name.startswith("_engine_")]
+        made = Reachable(
+            (("", value) for value in own + created), skipped=[job, type(job)], skips_tables=True
+        )
+        generators = (one for _, one in (*self._reached.generators, *made.generators))
+        return RandomStreams(generators, is_only_worker=config.has_one_worker)
 
     def after_teardown(self) -> None:
         """Accept the changes of the job's `teardown`, and of its next `setup`."""
@@ -95,7 +107,7 @@ class JobWatch:
         started_at = thread_time_ns()
         name = self.variables.changed()
         self._note_cost(started_at)
-        if name and self._random is not None:
+        if name and self._worker is not None:
             error = ChangesProgram.of(name)
             raise AttemptFailed(CHANGED_PROGRAM, str(error), 0, error.cause)
         if name and self._recorder is not None:

@@ -14,7 +14,8 @@ from array import array
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
+from re import Pattern
 from types import CellType
 from typing import Any
 
@@ -22,6 +23,7 @@ from engine.kernels.checksum import crc32c
 from engine.kernels.contents import identity_digest
 from engine.mapreduce.loading.introspection import MISSING, database_path
 from engine.mapreduce.loading.mapped_arrays import is_array
+from engine.mapreduce.loading.random_states import generator_types
 from engine.mapreduce.loading.reachable import LARGE_LEVEL, Reachable
 
 _PLAIN_BASES = ("abc", "builtins", "collections", "collections.abc", "typing")
@@ -45,45 +47,55 @@ class ProgramVariables:
         self._small: list[Any] = []
         self._seen: set[int] = set()
         self._kinds: dict[int, int] = {}
-        self._bindings: list[dict[str, Any]] = []
         self._results: list[object] = []
         self._items: list[Any] = []
         """What the containers in `_small` held. It keeps new items from getting their addresses."""
         for name, value in reached.own_variables:
             self._add(name, value)
         self._seen = set()
+        self._bindings = [_bindings_of(scope) for _, scope in self._scopes]
+        self._cached = {
+            name.rpartition(".")[2]
+            for name, value in reached.variables
+            if issubclass(type(value), cached_property)
+        }
 
-    def remember(self) -> None:
-        """Take the present values as the unchanged ones."""
+    def remember(self) -> list[Any]:
+        """Take the present values as the unchanged ones. Return those that variables have got since
+        the last call, as from the job's `setup`."""
+        new = [(name, value) for name, _, value in self._assignments()]
+        for name, value in new:
+            self._add(name, value)
         self._bindings = [_bindings_of(scope) for _, scope in self._scopes]
         self._results = [probe() for _, probe in self._probes]
         self._items = gc.get_referents(*self._small)
+        return [value for _, value in new]
 
     def changed(self) -> str:
         """Return the name of a variable that has changed since `remember`, or "".
 
-        It is no change if a variable gets its first object, as in `if db is None: db = connect()`.
-        That object is examined from then on.
+        It is no change if a variable gets its first value and that is no data, as in `if db is
+        None: db = connect()`. Data might be the job's state, such as the first line that it saw.
         """
         for (name, probe), result in zip(self._probes, self._results, strict=True):
             if probe() != result:
                 return name
-        created = []
+        for name, old, value in self._assignments():
+            kind = type(value)
+            is_tool = kind is Pattern or not any("__eq__" in vars(one) for one in kind.__mro__[:-1])
+            is_tool &= self._classify(kind) == _OTHER and not issubclass(kind, generator_types())
+            is_cached = old is MISSING and name.rpartition(".")[2] in self._cached
+            if not is_cached and not (is_tool and (old is MISSING or old is None)):
+                return name
+        return ""
+
+    def _assignments(self) -> Iterator[tuple[str, Any, Any]]:
+        """Yield the name, the old value and the new one of each variable that was assigned."""
         for (prefix, scope), before in zip(self._scopes, self._bindings, strict=True):
             for key, value in _bindings_of(scope).items():
-                old = before.get(key, MISSING)
-                if value is old or (key[:1] == key[-1:] == "_"):
-                    continue
-                is_cached = old is MISSING and prefix.endswith(".")  # as by `cached_property`
-                has_value = old is not MISSING and old is not None
-                if not is_cached and (has_value or isinstance(value, _FACTS)):
-                    return prefix + key
-                created.append((prefix + key, value))
-        for name, value in created:
-            self._add(name, value)
-        if created:
-            self.remember()
-        return ""
+                is_internal = key[:1] == key[-1:] == "_" or key.startswith("_engine_")
+                if value is not before.get(key, MISSING) and not is_internal:
+                    yield prefix + key, before.get(key, MISSING), value
 
     def _add(self, name: str, value: Any) -> None:
         """Find the containers and objects inside a variable, breadth first."""
@@ -119,8 +131,10 @@ class ProgramVariables:
             return _CONSTANT
         if issubclass(kind, dict | list | set | deque):
             return _CONTAINER
-        if issubclass(kind, (*_FACTS, type)):
+        if issubclass(kind, _FACTS):
             return _IGNORED
+        if issubclass(kind, type):  # the classes of the job are among the scopes
+            return _OTHER
         is_plain = [base.__module__ in _PLAIN_BASES for base in kind.__mro__]
         is_own = [self._reached.is_own_class(base) for base in kind.__mro__]
         if (any(is_own) or kind.__module__ == "collections") and all(map(max, is_plain, is_own)):

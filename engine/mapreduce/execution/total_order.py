@@ -194,7 +194,7 @@ class _Sampler:
         job: Job,
         config: JobConfig,
         places: list[Places],
-        beat: Callable[[], None] = lambda: None,
+        beat: Callable[[], Any] = lambda: None,
     ) -> None:
         configure_job(job, config)
         self._config = config

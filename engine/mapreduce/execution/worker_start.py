@@ -78,7 +78,7 @@ def start_job(config: messages.JobConfig, threads: int = 1, folder: str = "") ->
         from engine.mapreduce.loading.reachable import Reachable
 
         use_watch(watch := _watch or JobWatch(Reachable.from_job(type(job))))
-        watch.enter_worker(config)
+        watch.enter_worker(job, config)
         watch.start(config, folder, of_worker)
     flush_job_files()  # this finds the files of `__init__`, before `tune_gc` freezes them
     if not job.native:

@@ -19,8 +19,8 @@ from engine.mapreduce.loading.object_codec import Encoder
 from engine.mapreduce.loading.process_settings import get_settings
 from engine.mapreduce.loading.program_state import ProgramState, not_sendable
 from engine.mapreduce.loading.random_states import (
-    adopt_counts,
     count_job,
+    set_count,
     set_state,
     state_of,
     with_globals,
@@ -156,12 +156,14 @@ def _configures_libraries(module: ModuleType, found: Collector) -> bool:
 
 
 def _send_random_states(reached: Reachable, found: Collector) -> None:
-    """Send the states of the global random generators in the libraries that the job uses."""
-    generators = (generator for _, generator in reached.generators)
-    found.add_if_possible({}, "random", Recipe(adopt_counts, (count_job(generators),)))
-    for one in with_globals(()):
+    """Send what variables lack of the job's random generators: the states of the global ones, and
+    how many jobs have used each."""
+    for one, count in count_job(generator for _, generator in reached.generators):
+        is_global = one in with_globals(())
         if type(one).__module__.partition(".")[0] in reached.used_packages:
-            found.add_if_possible({}, "random", Recipe(set_state, (one, state_of(one))))
+            if is_global:
+                found.add_if_possible({}, "random", Recipe(set_state, (one, state_of(one))))
+            found.add_if_possible({}, "random", Recipe(set_count, (one, count)))
 
 
 def _remade(found: Collector) -> dict[str, str]:

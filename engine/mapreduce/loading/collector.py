@@ -36,7 +36,7 @@ from typing import Any, Literal
 
 from engine.mapreduce.loading.code_references import references_of
 from engine.mapreduce.loading.definition_encoder import CannotSend, DefinitionEncoder
-from engine.mapreduce.loading.hidden_state import hidden_state, virtual_subclasses
+from engine.mapreduce.loading.hidden_state import cached_results, hidden_state, virtual_subclasses
 from engine.mapreduce.loading.introspection import (
     DEFAULTS,
     closure_cells,
@@ -257,6 +257,9 @@ class Collector:
             return
         for recipe in hidden_state(value):
             self._add_unbound(value.__name__, recipe, is_optional=True)
+        results = cached_results(value) if self._purpose is Purpose.DIGEST else []
+        if results and self._is_user_code(value.__module__):
+            self._add_unbound(value.__name__, results)
         kind = type(value)
         if issubclass(kind, ModuleType):
             self.modules[value.__name__] = None

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import abc
 import functools
+import gc
 from collections.abc import Iterator
 from operator import methodcaller
 from types import FunctionType
@@ -36,6 +37,16 @@ def hidden_state(value: Any) -> Iterator[Recipe]:
         is_data = isinstance(result, dict | list | set | str | bytes | int | float)
         if is_data or is_user_module(type(result).__module__):
             yield Recipe(fill_cache, (value, result))
+
+
+def cached_results(value: Any) -> list[Any]:
+    """Return the arguments and results that a function under `functools.cache` holds."""
+    if type(value) is not CACHED_FUNCTION or not value.cache_info().currsize:
+        return []
+    parts = [part for part in gc.get_referents(value) if not callable(part)]
+    if value.cache_info().maxsize is None:  # they are in a dict, and otherwise before it
+        return [part for part in parts if type(part) is dict and part is not vars(value)]
+    return parts[: 2 * value.cache_info().currsize]
 
 
 def virtual_subclasses() -> Iterator[tuple[type, type]]:

@@ -5,14 +5,13 @@ same tables there, as MinHash needs. The first task goes on from there, as the p
 other task seeds the generator with a number from that state and its own number, so its draws do not
 depend on which worker runs it.
 
-The program's own generators do not advance. So a later job that finds one in the same state gets
-other seeds, also for its first task.
+The program's own generators do not advance. So if the program has neither used nor seeded one since
+its last job, the next job gets other seeds, also for its first task.
 """
 
 from __future__ import annotations
 
 import sys
-from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
@@ -23,8 +22,8 @@ _TYPES = (
 _GLOBALS = (("random", "_inst"), ("numpy.random.mtrand", "_rand"), ("torch", "default_generator"))
 """The generators behind functions such as `random.random`."""
 
-_jobs = Counter[int]()
-"""The number of jobs that this program has started with each state of a generator, by its hash."""
+_jobs: dict[int, tuple[Any, int, int]] = {}
+"""By the `id` of each generator: itself, the hash of its state, and how many jobs have got that."""
 
 
 def generator_types() -> tuple[type, ...]:
@@ -43,39 +42,57 @@ def with_globals(generators: Iterable[Any]) -> list[Any]:
     return list({id(one): one for one in (*_imported(_GLOBALS), *generators)}.values())
 
 
-def count_job(generators: Iterable[Any]) -> dict[int, int]:
-    """Record that a job starts with these generators. Return the counts for `adopt_counts`."""
-    states = set(map(_hash_of, with_globals(generators)))
-    _jobs.update(states)
-    return {state: _jobs[state] for state in states}
+def count_job(generators: Iterable[Any]) -> list[tuple[Any, int]]:
+    """Record that a job starts with these generators and the global ones. Return each with the
+    number of jobs that have got its state."""
+    counts = []
+    for one in with_globals(generators):
+        _, state, count = _jobs.get(id(one), (one, None, 0))
+        if state != _hash_of(one):
+            count = 0
+            _mark(one)
+        set_count(one, count + 1)
+        counts.append((one, count + 1))
+    return counts
 
 
-def adopt_counts(counts: dict[int, int]) -> None:
-    """Tell a worker that is a new process how many jobs its program has started."""
-    dict.update(_jobs, counts)
+def set_count(generator: Any, count: int) -> None:
+    """Record how many jobs have got the present state of a generator."""
+    _jobs[id(generator)] = generator, _hash_of(generator), count
+
+
+def _mark(generator: Any) -> None:
+    """Change a part of a global generator's state on which no number depends. Then it shows if the
+    program sets the same seed again."""
+    if generator in _imported(_GLOBALS[:1]):
+        version, (first, *words), gauss = generator.getstate()  # of `first`, only bit 31 counts
+        generator.setstate((version, (first ^ 1, *words), gauss))
+    elif generator in _imported(_GLOBALS[1:2]) and not (state := state_of(generator))["has_gauss"]:
+        generator.set_state(state | {"gauss": 1.0})
 
 
 class RandomStreams:
-    """Seeds the generators of a worker for each task. Create it before the job's `setup`."""
+    """Seeds the generators of a worker for each task. Create it after the job's `setup`."""
 
     def __init__(self, generators: Iterable[Any], *, is_only_worker: bool) -> None:
-        self._generators, self._is_only_worker = with_globals(generators), is_only_worker
-        self._job = max((_jobs[_hash_of(one)] for one in self._generators), default=0)
-        self._origins: list[tuple[Any, Any, int]] | None = None
-        """Each generator, with its state after `setup` and the hash of that state."""
+        self._origins = [
+            (one, state_of(one), _hash_of(one), _jobs.get(id(one), (one, 0, 1))[2])
+            for one in with_globals(generators)
+        ]
+        """Each generator, with its state, the hash of that, and the number of the job."""
+        self._may_continue = is_only_worker
 
     def begin_task(self, number: int) -> None:
-        """Prepare for a map task, or with a negative `number` for a reduce task. The job's only
-        worker draws the program's own sequence throughout."""
-        is_first = number == 0 and self._job <= 1
-        if self._origins is None:
-            generators = [] if is_first and self._is_only_worker else with_globals(self._generators)
-            self._origins = [(one, state_of(one), _hash_of(one)) for one in generators]
-        for generator, state, origin in self._origins:
-            if is_first:
+        """Prepare for a map task, or with a negative `number` for a reduce task. The first job's
+        only worker draws the program's own sequence throughout."""
+        if self._may_continue and number == 0:
+            self._origins = [origin for origin in self._origins if origin[3] > 1]
+        self._may_continue = False
+        for generator, state, origin, job in self._origins:
+            if (job, number) == (1, 0):
                 set_state(generator, state)
             else:
-                _seed(generator, abs(hash((origin, max(self._job, 1), 2 * number))))
+                _seed(generator, abs(hash((origin, job, 2 * number))))  # -1 hashes like -2
 
 
 def state_of(generator: Any) -> Any:

@@ -47,11 +47,17 @@ class Reachable:
     `variables`.
 
     The constructor does the search. It follows the code of `packages` as well as the user's own
-    code, and does not enter the objects in `skipped`.
+    code, and does not enter the objects in `skipped`. With `skips_tables`, it ends where it meets
+    `LARGE_LEVEL` objects at once.
     """
 
     def __init__(
-        self, variables: Iterable[Named], packages: Iterable[str] = (), skipped: Iterable[Any] = ()
+        self,
+        variables: Iterable[Named],
+        packages: Iterable[str] = (),
+        skipped: Iterable[Any] = (),
+        *,
+        skips_tables: bool = False,
     ) -> None:
         self.variables: list[Named] = []
         """The name and value of each variable that the search has reached. Objects nested inside
@@ -77,6 +83,7 @@ class Reachable:
         """True if the user's reachable code calls the builtin `hash` anywhere but in a method
         `__hash__`."""
         self.own_packages = set(packages)
+        self._skips_tables = skips_tables
         self._pending = deque(variables)
         self._seen = {id(one) for one in (sys.stdout, sys.stderr, *skipped)}
         self._visitors: dict[int, Callable[[str, Any], bool]] = {}
@@ -119,6 +126,14 @@ class Reachable:
         return cls(variables)
 
     @property
+    def uses_libraries(self) -> bool:
+        """Return whether an installed package can be reached, other than engine and the job's."""
+        names = self.used_packages - self.own_packages - {"engine"}
+        return any(
+            "-packages/" in str(getattr(sys.modules.get(one), "__file__", "")) for one in names
+        )
+
+    @property
     def may_order_sets(self) -> bool:
         """Return whether the code may depend on the order of a set, because it makes one or uses
         one for more than a test with `in`."""
@@ -141,7 +156,7 @@ class Reachable:
                         parents.append(one)
             level = gc.get_referents(*parents)
             if len(level) >= LARGE_LEVEL:
-                level = list(filter(gc.is_tracked, level))
+                level = [] if self._skips_tables else list(filter(gc.is_tracked, level))
 
     def _add_visitor(self, kind: type) -> Callable[[str, Any], bool]:
         visit: Callable[[str, Any], bool] = _visit_contents

@@ -21,7 +21,7 @@ from engine.waiting import wait_until
 _FORKING_LIBRARIES = (
     *("libarrow.so", "libopenblas", "libscipy_openblas", "libomp", "libiomp", "numexpr"),
     *("pypocketfft", "pyduccfft", "jemalloc_bg_thd", "fsync_thread.", "ZMQbg/", "zmq"),
-    *("IPython", "ipykernel", "tqdm"),
+    *("IPython", "ipykernel", "loguru", "tqdm"),
 )
 """Libraries that work in a forked child, which starts their threads again or does without them.
 Each is the beginning of the name of a package, a file or a thread."""

@@ -95,10 +95,13 @@ SAMPLES = """
     getattr(random, "se" + "ed")(0)
     class Work(Job):
         split_bytes = 64 << 10
+        @hook
+        def setup(self):
+            self.own = numpy.random.default_rng(1)
         def map(self, document, line):
             if sys.argv[1] == "kill" and is_first("second") is False and is_first("killed"):
                 os.kill(os.getpid(), 9)
-            yield float(model.parts[0]["generator"].random()), random.random()
+            yield float(model.parts[0]["generator"].random()), (random.random(), self.own.random())
     print(list(run(Work, "large", workers=int(sys.argv[2]), on=sys.argv[3])))
 """
 
@@ -113,7 +116,25 @@ def test_seeded_draws_depend_on_neither_the_timing_nor_a_kill():
     on_two = draws("", "2", "")
     assert on_two == draws("kill", "2", "") == draws("", "2", "spawn")
     assert Path("killed").exists()
-    assert len({number for pair in on_two for number in pair}) == 32
+    assert len({number for one, others in on_two for number in (one, *others)}) == 48
+
+
+@pytest.mark.parametrize("on", ["", "spawn"])
+def test_same_seed_gives_the_same_numbers_again_and_no_seed_gives_others(on):
+    import_or_skip("numpy", "test-extras")
+    first, second, again, inline = printed(f"""
+        import random, numpy
+        class Work(Job):
+            def map(self, document, line):
+                yield random.gauss(), numpy.random.normal()
+        def draws(seed, on={on!r}):
+            if seed:
+                random.seed(seed), numpy.random.seed(seed)
+            return sum(run(Work, "in", workers=1, on=on), ())
+        print([draws(1), draws(None), draws(1), draws(None, "inline")])
+    """)
+    assert first == again == inline
+    assert set(first).isdisjoint(second)
 
 
 # --- what a copy shares --------------------------------------------------------------------------

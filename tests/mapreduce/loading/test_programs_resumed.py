@@ -17,7 +17,7 @@ KILLED = """
     class Row(pydantic.BaseModel):
         text: str
     FACTOR, STOP_WORDS = int(sys.argv[1]), {{"the", "of", "and"}}
-    pathlib.Path("pid").write_text(str(os.getpid()))
+    os.path.lexists("pid") or os.symlink(str(os.getpid()), "pid")
     class First(Job):
         def map(self, document, line):
             print("mapped")
@@ -25,7 +25,7 @@ KILLED = """
     class Last(Job):
         def reduce(self, key, values):
             if is_first("killed"):
-                os.kill(int(pathlib.Path("pid").read_text()), 9)
+                os.kill(int(os.readlink("pid")), 9)
                 signal.pause()
             yield key, sum(values)
 """
@@ -142,6 +142,14 @@ READS = {
     "file that was missing": (
         {"top": "def rate():\n try: return open('new.txt').read()\n except OSError: return 1",
          "value": "rate()"}, "new.txt"),
+    "file that may exist": ({"value": "1 + pathlib.Path('new.txt').exists()"}, "new.txt"),
+    "cached at the top": (
+        {"top": "import functools\n@functools.lru_cache\ndef rate(name): return open(name).read()\n"
+            "rate('rates.txt')", "value": "rate('rates.txt')"}, ""),
+    "pattern in SQL": ({"top": "import duckdb; DIR = 'folder'",
+        "value": "duckdb.sql(f\"select count(*) from '{DIR}/*.csv'\").fetchall()[0][0]"}, "*.csv"),
+    "lazy table": ({"top": "import polars; table = polars.scan_csv('rates.csv')",
+        "value": "table.collect().item()"}, ""),
     "file in a pool": (
         {"value": "ThreadPoolExecutor().submit(pathlib.Path('rates.txt').read_text).result()"},
         "rates.txt"),
@@ -205,10 +213,12 @@ def test_resume_keeps_the_work_if_only_other_things_have_changed(monkeypatch, pl
     setup = """
         import tempfile, urllib.request, email.message
         urllib.request.getproxies(), subprocess.run("true")
+        import msgpack; msgpack.packb("log")
         open("log", "a").write("begun")
         with tempfile.TemporaryDirectory() as folder:
             pathlib.Path(folder, "own").write_text(folder), pathlib.Path(folder, "own").read_text()
     """
+    Path("log").write_text("earlier")
     value = f"int({RATE}) * int(os.environ['RATE'])"
     resume = kill_reader(monkeypatch, place, shape, setup=setup.strip(), value=value)
     Path("rates.txt").write_text("1")
@@ -241,4 +251,25 @@ def test_resume_compares_a_file_that_the_program_has_open():
     script(*parts, arguments=["1"], code=-9)
     Path("rates.txt").write_text("1")
     assert "rates.txt has changed" in script(*parts, arguments=["1"]).err
+    assert output_lines() == ["a 2", "b 2"]
+
+
+@with_shapes("kind", "cache", "library")
+def test_resume_compares_what_the_program_has_read_before_the_job(kind, shape):
+    import_or_skip("duckdb", "test-extras")
+    top, value = {
+        "cache": (
+            "@functools.cache\ndef f(n): return int(open(n).read())\nf('r.csv')",
+            "f('r.csv')",
+        ),
+        "library": (
+            "import duckdb; duckdb.sql(\"create table t as from 'r.csv'\")",
+            "duckdb.sql('from t').fetchall()[0][0]",
+        ),
+    }[kind]
+    parts = KILLED.format(value), top, SHAPES[shape], STARTS["run"]
+    Path("r.csv").write_text("0")
+    script(*parts, arguments=["1"], code=-9)
+    Path("r.csv").write_text("1")
+    assert "has changed" in script(*parts, arguments=["1"]).err
     assert output_lines() == ["a 2", "b 2"]

@@ -35,6 +35,11 @@ CHANGES = {
     "global number": ("n = 0\ndef f(_, x):\n global n\n n += 1\n return n", "n"),
     "previous line": ("last = None\ndef f(_, x):\n global last\n old, last = last, x\n return old",
         "last"),
+    "made on first use": ("seen = None\ndef f(_, x):\n global seen\n seen = seen or [x]\n"
+        " return seen", "seen"),
+    "made by setup": ("made = None\ndef f(_, x): return made.append(x), len(made)", "made"),
+    "new attribute": ("class S: first = None\ns = S()\n"
+        "def f(_, x):\n s.first = s.first or x\n return s.first", "s.first"),
     "closure": ("def make():\n n = 0\n def f(_, x):\n  nonlocal n\n  n += 1\n  return n\n"
         " return f\nf = make()", "n"),
     "default": ("def f(_, x, seen=collections.deque()): return seen.append(x), len(seen)", "f"),
@@ -48,8 +53,8 @@ CACHES = {
     "logger": "log = logging.getLogger('own')\nf = lambda _, x: log.debug(x)",
     "library": "f = lambda _, x: (re.compile(x).pattern, sys.path.append(x))",
     "flags": "import enum\nF = enum.Flag('F', 'A B')\nf = lambda _, x: F.A | F.B",
-    "first use": "table = None\ndef f(_, x):\n global table\n"
-        " table = table or {1: 2}\n return table",
+    "first use": "import sqlite3\nbase = None\ndef f(_, x):\n global base\n"
+        " base = base or sqlite3.connect(':memory:')",
     "property": "class C:\n size = functools.cached_property(lambda _: 5)\nc = C()\n"
         "f = lambda _, x: c.size",
     "for each thread": "own = threading.local()\nf = lambda _, x: setattr(own, 'x', x)",
@@ -61,7 +66,8 @@ CACHES = {
 MEMBERS = """kept = []
     @hook
     def setup(self):
-        self.cache = {}
+        global made
+        made, self.cache = [], {}
         self.kept[:] = [1]"""
 
 

@@ -132,7 +132,7 @@ class Lines(Job):
         yield line, self.value(line)
 
     def reduce(self, line, values):
-        yield line, list(values)
+        yield line.replace("\n", " "), list(values)
 
 
 class Clock(Lines):
