@@ -25,8 +25,8 @@ from engine.static_typing import Any
 
 Read = tuple[str, str]
 
-FILE, HAS_DATA, NAMES, TREE, VARIABLE = "file:", "has data:", "names:", "tree:", "variable:"
-"""The kinds of reads: a file; whether there is one that is not empty; the names in a folder; all
+FILE, EXISTS, NAMES, TREE, VARIABLE = "file:", "exists:", "names:", "tree:", "variable:"
+"""The kinds of reads: a file; whether there is one; the names in a folder; all
 files of a folder or a pattern; and an environment variable."""
 CHANGED = "changed:"
 """Marks a variable of the program that the job has changed, and which a resumed job would lack."""
@@ -35,7 +35,7 @@ HASHED_BYTES_MAX = 1 << 20
 TREE_FILES_MAX = 10_000
 """Number of files from which a folder always counts as changed."""
 _INQUIRIES = {
-    **dict.fromkeys(("access", "exists", "is_file", "isfile", "lexists"), HAS_DATA),
+    **dict.fromkeys(("access", "exists", "is_dir", "is_file", "isdir", "isfile"), EXISTS),
     **dict.fromkeys(("getmtime", "getsize", "stat"), FILE),
 }
 """The functions of `os` and `pathlib` that look at a file without opening it, and their reads."""
@@ -71,8 +71,8 @@ def _digest(name: str, environment: Mapping[str, str]) -> str:
             from hashlib import sha256  # the value may be a secret
 
             return sha256(os.fsencode(environment[subject])).hexdigest()[:16]
-        if name.startswith(HAS_DATA):  # an empty file only marks, for example, that work is done
-            return "yes" if os.path.isfile(subject) and os.path.getsize(subject) else ""
+        if name.startswith(EXISTS):
+            return "yes" if os.path.exists(subject) else ""
         if name.startswith(CHANGED):
             return ""
         found = sorted(os.listdir(subject)) if name.startswith(NAMES) else _tree(subject)
@@ -160,7 +160,7 @@ class ReadRecorder:
             subject = subject if _working_folder() == self._folder else path
         if (name := kind + subject) not in self._names:
             self._names.add(name)
-            is_later = kind in (VARIABLE, HAS_DATA, CHANGED)  # the job may set or write these
+            is_later = kind in (VARIABLE, EXISTS, CHANGED)  # the job may set or write these
             self._unreported.append((name, None if is_later else _digest(name, {})))
 
     def add_unseen(self, path: str) -> None:

@@ -151,9 +151,10 @@ def _renew_buffers() -> None:
     streams: list[Any] = [sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__]
     for stream in filter(is_file, streams):
         if type(buffer := stream.buffer) is io.BufferedWriter:
-            io.BufferedWriter.__init__(buffer, buffer.raw)
-        settings = stream.encoding, stream.errors, None, stream.line_buffering, stream.write_through
-        io.TextIOWrapper.__init__(stream, buffer, *settings)
+            file = buffer.raw
+            io.BufferedWriter.__init__(buffer, io.BytesIO())
+            stream.flush()  # the text that the parent has yet to write
+            io.BufferedWriter.__init__(buffer, file)
 
 
 def _use_own_streams() -> None:

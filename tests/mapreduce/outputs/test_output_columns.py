@@ -146,7 +146,7 @@ calls, publish = 0, client.OutputDirectory.publish
 def step():
     global calls
     calls += 1
-    if calls == int(os.environ["KILL_AT"]):
+    if calls == int(os.environ._data[b"KILL_AT"]):  # unseen, or a resume starts over
         os.kill(os.getpid(), 9)
 
 def publish_and_step(*arguments):
