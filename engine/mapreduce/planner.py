@@ -320,9 +320,9 @@ class _Planner:
         packages = self._class.__module__.split(".")[:1]
         with ReadRecorder(packages, constructors_of(self._class)) as recorder:
             job = _create_checked_job(self._class, self._app, options, request)
-        handover, imported = self._handover, import_reads.items()
+        handover, imported = self._handover, import_reads.get(self._class.__module__, ())
         if handover.variables is None and place_of(self._class) is None:
-            self._reads = tuple(imported)
+            self._reads = imported
         elif handover.uses_libraries:  # otherwise digests of variables cover what came before
             self._reads = tuple(read for read in imported if not read[0].endswith(".py"))
             for path in files_of_program() if handover.variables is not None else ():

@@ -130,11 +130,12 @@ def global_name(value: Any, modules: Iterable[str]) -> tuple[str, str] | None:
 
 def has_unknown_state(value: Any) -> bool:
     """Return whether an object that cannot be sent may hold state, so that the instance which a
-    worker creates itself could differ from it. Functions, classes, locks and sentinels count as
-    stateless."""
+    worker creates itself could differ from it. Functions, classes, locks, sentinels and files that
+    are appended to count as stateless."""
     is_plain = type(value).__name__ in ("object", "lock", "RLock", "member_descriptor", "TypeVar")
     is_code = isinstance(value, FunctionType | type) or bool(wrapped_functions(value))
-    return not is_plain and not is_code
+    is_log = issubclass(type(value), io.IOBase) and getattr(value, "mode", "") == "a"
+    return not (is_plain or is_code or is_log)
 
 
 def unwrap_cache(value: Any) -> Any:
@@ -158,7 +159,7 @@ def definition_place(value: Any) -> str:
 
     * A function, or a wrapper of one: its name, its first line, and the largest column at which one
       of its expressions or statements starts. The column tells apart lambdas on one line.
-    * A file that is open for reading, or a SQLite connection: the file's base name.
+    * A file that is open for reading or appending, or a SQLite connection: the file's base name.
     * A connection to an in-memory SQLite database: the number of rows that it has changed.
     """
     functions = [value] if isinstance(value, FunctionType) else wrapped_functions(value)
@@ -167,7 +168,7 @@ def definition_place(value: Any) -> str:
         for function in functions
         if isinstance(function, FunctionType)
     ]
-    if isinstance(value, io.IOBase) and getattr(value, "mode", "") in ("r", "rb"):
+    if isinstance(value, io.IOBase) and getattr(value, "mode", "") in ("r", "rb", "a"):
         places.append(os.path.basename(str(getattr(value, "name", ""))))
     elif (path := database_path(value)) is not None:
         places.append(os.path.basename(path) or str(value.total_changes))

@@ -35,8 +35,9 @@ the class attribute of the same name, as the command-line flag does."""
 
 _importing: list[tuple[int, str]] = []
 """Thread and name of each module that is being imported to find a job in it."""
-import_reads: dict[str, str] = {}
-"""What the user's files have read while they were imported; see `job_reads`."""
+import_reads: dict[str, tuple[tuple[str, str], ...]] = {}
+"""By the name of each module: what the user's files read during the import that loaded it; see
+`job_reads`."""
 
 
 def load_job(app: str, options: tuple[tuple[str, str], ...] = ()) -> Job:
@@ -363,11 +364,13 @@ def _run_import(module: str, app: str, load: Callable[[], object]) -> None:
         else:
             from engine.mapreduce.job_reads import ReadRecorder
 
+            loaded = sys.modules.keys() - ({module} if module.startswith(JOB_PREFIX) else set())
+            recorder = ReadRecorder(module.split(".")[:1])
             try:
-                with ReadRecorder(module.split(".")[:1]) as recorder:
+                with recorder:
                     load()
             finally:
-                import_reads.update(recorder.take())
+                import_reads.update(dict.fromkeys(sys.modules.keys() - loaded, recorder.take()))
     except EngineError:
         raise
     except ModuleNotFoundError as error:

@@ -276,9 +276,7 @@ def test_download_overlaps_with_the_work_and_outlives_silence_and_a_worker(web):
     web.halfway, first = stay_silent, text.split()[0].decode()
     url = f"{web.url}/flaky-ranges.txt"
     ran = run([sys.executable, "-c", STREAMING_PROGRAM, url, first, "last", str(lease)])
-    assert ran.out == "['lines 24001'] 1\n", ran.err
-    (notice,) = ran.err.splitlines()
-    assert "a copy would lack the thread fsspecIO" in notice
+    assert (ran.out, ran.err) == ("['lines 24001'] 1\n", "")
     assert 0 < sum(sizes) < len(text)
 
 

@@ -141,12 +141,11 @@ KILLED_JOB = """
 import os
 from engine.mapreduce import Job, client
 
-calls, publish = 0, client.OutputDirectory.publish
+os.calls, publish = 0, client.OutputDirectory.publish
 
-def step():
-    global calls
-    calls += 1
-    if calls == int(os.environ._data[b"KILL_AT"]):  # unseen, or a resume starts over
+def step():  # engine sees none of this, or a resume would start over
+    os.calls += 1
+    if os.calls == int(os.environ._data[b"KILL_AT"]):
         os.kill(os.getpid(), 9)
 
 def publish_and_step(*arguments):

@@ -34,9 +34,8 @@ REFUSED = {
     "prepared folder": "script.py, line 4 would delete",
     "database in memory": "uses base, which cannot be sent",
     "file read in order": "uses labels, which changes with each use",
-    "pool of the program": "uses pool, which cannot be sent",
     "mapped array": "read-only",
-    "written file": "script.py, line 2 would write",
+    "written file": "uses log, which cannot be sent",
     "database file": "script.py, line 5 would write to a database",
 }
 ONE_OF_EACH_KIND = (
@@ -49,6 +48,8 @@ ONE_OF_EACH_KIND = (
     "patched constant",
     "file with lookups",
     "file that a worker opens",
+    "appended file",
+    "pool of the program",
 )
 """Spark gets a program as local workers do if they are no copies, which CI tests with every one."""
 
