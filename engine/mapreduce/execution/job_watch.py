@@ -14,9 +14,9 @@ from engine.mapreduce.execution.program_variables import ProgramVariables
 from engine.mapreduce.job import Job
 from engine.mapreduce.job_reads import CHANGED, FILE, Read, ReadRecorder
 from engine.mapreduce.loading.introspection import database_path
-from engine.mapreduce.loading.random_states import RandomStreams
 from engine.mapreduce.loading.reachable import Reachable
 from engine.mapreduce.messages import CHANGED_PROGRAM, JobConfig
+from engine.mapreduce.random_states import RandomStreams
 from engine.mapreduce.request import ChangesProgram
 from engine.runtime.system import path_of
 

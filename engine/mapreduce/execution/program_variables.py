@@ -23,8 +23,8 @@ from engine.kernels.checksum import crc32c
 from engine.kernels.contents import identity_digest
 from engine.mapreduce.loading.introspection import MISSING, database_path
 from engine.mapreduce.loading.mapped_arrays import is_array
-from engine.mapreduce.loading.random_states import generator_types
 from engine.mapreduce.loading.reachable import LARGE_LEVEL, Reachable
+from engine.mapreduce.random_states import generator_types
 
 _PLAIN_BASES = ("abc", "builtins", "collections", "collections.abc", "typing")
 """Modules whose classes keep no caches in the instances of their subclasses."""

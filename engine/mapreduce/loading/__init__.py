@@ -12,9 +12,8 @@ may read the program's variables, so a worker needs their current values as well
 
 **2a. Workers are forked from the program, if that is safe.** A fork has all variables already.
 
-* `reachable` finds the open files, locks, libraries and random generators that the job can reach.
+* `reachable` finds the files, locks, libraries and variables that the job can reach.
 * `program_copy` decides from these whether a fork is safe, and forks.
-* `random_states` derives the random numbers of each task from the program's generators.
 
 **2b. On request, workers are new processes, and the program sends them its state.**
 

@@ -18,17 +18,17 @@ from engine.mapreduce.loading.job_loader import JOB_PREFIX
 from engine.mapreduce.loading.object_codec import Encoder
 from engine.mapreduce.loading.process_settings import get_settings
 from engine.mapreduce.loading.program_state import ProgramState, not_sendable
-from engine.mapreduce.loading.random_states import (
+from engine.mapreduce.loading.reachable import Reachable
+from engine.mapreduce.loading.recipes import Recipe
+from engine.mapreduce.loading.reimport import Script, is_importable, names_of_program
+from engine.mapreduce.loading.step_classes import STEP_MARK
+from engine.mapreduce.random_states import (
     count_job,
     set_count,
     set_state,
     state_of,
     with_globals,
 )
-from engine.mapreduce.loading.reachable import Reachable
-from engine.mapreduce.loading.recipes import Recipe
-from engine.mapreduce.loading.reimport import Script, is_importable, names_of_program
-from engine.mapreduce.loading.step_classes import STEP_MARK
 from engine.mapreduce.request import NotForWorkers
 
 STATE_BYTES_MAX = 2 << 30

@@ -18,10 +18,10 @@ from typing import Any
 
 from engine.mapreduce.job import Job
 from engine.mapreduce.loading.introspection import database_path
-from engine.mapreduce.loading.random_states import count_job, set_state, state_of, with_globals
 from engine.mapreduce.loading.reachable import Reachable
 from engine.mapreduce.loading.worker_job import use_copied_class
 from engine.mapreduce.loading.written_files import is_engine_file
+from engine.mapreduce.random_states import count_job, set_state, state_of, with_globals
 from engine.mapreduce.request import NotForWorkers
 from engine.runtime.workers.descriptors import exclusive_descriptors, list_descriptors
 from engine.runtime.workers.process_copy import ProcessState, fork_copy

@@ -23,7 +23,7 @@ from typing import Any
 from engine.mapreduce.loading.code_references import references_of
 from engine.mapreduce.loading.introspection import closure_cells, is_namespace, is_user_module
 from engine.mapreduce.loading.job_sources import ENGINE_FOLDER, is_user_file
-from engine.mapreduce.loading.random_states import generator_types
+from engine.mapreduce.random_states import generator_types
 from engine.runtime.workers.threads import frames_of
 
 _LEAVES = (type(None), bool, int, float, str, bytes, CodeType, FrameType)
