@@ -155,7 +155,8 @@ SUITES = {
         mapreduce/outputs/test_outputs_page mapreduce/outputs/test_parquet
         mapreduce/outputs/test_remote_sink mapreduce/outputs/test_spreadsheet mapreduce/test_join
         mapreduce/test_memory_inputs mapreduce/test_numpy_values mapreduce/test_batch_aggregation
-        mapreduce/test_value_identity
+        mapreduce/test_value_identity mapreduce/inputs/test_skip_counts
+        mapreduce/inputs/test_document_identity
         mapreduce/test_batches project/test_manylinux mapreduce/counting/test_count_urls
         """,
         "jobs job-pages",

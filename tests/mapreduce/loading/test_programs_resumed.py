@@ -244,7 +244,8 @@ def test_journal_has_no_value_of_an_environment_variable(monkeypatch):
 
 
 def test_resume_compares_a_file_that_the_program_has_open():
-    top = "rates = open('rates.txt')\ndef rate(): return rates.seek(0) + int(rates.read())"
+    top = "rates = open('.'.join(['rates', 'txt']))\n"
+    top += "def rate(): return rates.seek(0) + int(rates.read())"
     parts = KILLED.format("rate()"), top, SHAPES["job"], STARTS["run"]
     import_or_skip("pydantic", "test-extras")
     Path("rates.txt").write_text("0")
@@ -259,8 +260,8 @@ def test_resume_compares_what_the_program_has_read_before_the_job(kind, shape):
     import_or_skip("duckdb", "test-extras")
     top, value = {
         "cache": (
-            "@functools.cache\ndef f(n): return int(open(n).read())\nf('r.csv')",
-            "f('r.csv')",
+            "@functools.cache\ndef f(n): return int(open(n + '.csv').read())\nf('r')",
+            "f('r')",
         ),
         "library": (
             "import duckdb; duckdb.sql(\"create table t as from 'r.csv'\")",

@@ -8,6 +8,9 @@ from mapreduce.loading.program_table import ONE_PROCESS
 from mapreduce.loading.scripts import inputs, script
 from support import import_or_skip, needs_linux
 
+from engine.kernels.checksum import crc32c
+from engine.mapreduce.loading.reachable import Reachable
+
 __all__ = ["inputs"]
 pytestmark = [needs_linux, pytest.mark.new_interpreters]
 
@@ -94,7 +97,7 @@ NEEDED = {
     "event in an object": ("import types; s = [types.SimpleNamespace(e=threading.Event())]; "
         "beside(s[0].e.wait)", "s[0].e.is_set()", "the thread other, which shares s"),
     "library": (POLARS, "polars.Series([1]).sum()", "and the job uses polars"),
-    "compiled function": ("from duckdb import sql; sql('select 1').fetchall()",
+    "function": ("from duckdb import sql; sql('select 1').fetchall()",
         "sql('select 1').fetchall()", "and the job uses duckdb"),
 }  # fmt: skip
 
@@ -106,6 +109,10 @@ def test_job_that_reaches_a_thread_runs_in_one_process(case):
     is_on_workers, errors = on_workers(program, work)
     (line,) = errors.splitlines()
     assert (is_on_workers, words in line, 'on="spawn"' in line) == (False, True, True), line
+
+
+def test_compiled_function_leads_to_its_library():
+    assert "engine" in Reachable([("checksum", crc32c)]).used_packages
 
 
 @pytest.mark.parametrize("argument", ["on='spawn'", "record_timeout=1e6"])

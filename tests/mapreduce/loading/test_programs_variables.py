@@ -127,6 +127,25 @@ def test_program_sees_each_change_once(in_map, in_reduce, expected):
     assert printed(COUNTS.format(in_map, in_reduce), ending) == expected
 
 
+def test_work_that_another_worker_has_finished_without_the_change_is_discarded():
+    Path("large").write_text("".join(f"{n:02}{'x' * (64 << 10)}\n" for n in range(16)))
+    assert printed("""
+        from engine.mapreduce.execution import executor
+        executor.COMMIT_COST_FACTOR, header, program = 0, [], os.getpid()
+        class Work(Job):
+            split_bytes = 64 << 10
+            def map(self, document, line):
+                if line.startswith("00"):
+                    journal, is_worker = Path("out/.job/journal"), os.getpid() != program
+                    wait_until(lambda: not is_worker or b"/run-" in journal.read_bytes(), None)
+                    header.append(line)
+                yield "rows", len(header)
+            def reduce(self, key, sizes):
+                yield key, sum(sizes)
+        print(list(run(Work, "large", out="out", workers=2)))
+    """) == ["rows 16"]
+
+
 @pytest.mark.parametrize("place", ["--workers=2", "--on=spawn"])
 def test_later_step_of_a_command_sees_the_changes(place):
     script(COUNTS.format(True, False))

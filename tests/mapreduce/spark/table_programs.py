@@ -7,6 +7,7 @@ from pathlib import Path
 from mapreduce.loading.program_table import (
     CLOSE_FILES,
     PROGRAMS,
+    Program,
     inline_result,
     prepare,
     result_in,
@@ -30,7 +31,13 @@ for folder in sys.argv[1:]:
 spark.stop()
 """
 """Runs all scripts in one session, whose start takes longer than a job."""
+PROGRAMS = PROGRAMS | {
+    "changed set": Program("""
+        seen = set()
+        def f(line): return seen.add(line)"""),
+}  # fmt: skip
 REFUSED = {
+    "changed set": "The job changes seen",
     "prepared folder": "script.py, line 4 would delete",
     "database in memory": "uses base, which cannot be sent",
     "file read in order": "uses labels, which changes with each use",
