@@ -26,8 +26,8 @@ from engine.static_typing import Any
 Read = tuple[str, str]
 
 FILE, EXISTS, NAMES, TREE, VARIABLE = "file:", "exists:", "names:", "tree:", "variable:"
-"""The kinds of reads: a file; whether there is one; the names in a folder; all
-files of a folder or a pattern; and an environment variable."""
+"""The kinds of reads: a file; whether there is one; the names in a folder; all files of a folder or
+a pattern; and an environment variable."""
 CHANGED = "changed:"
 """Marks a variable of the program that the job has changed, and which a resumed job would lack."""
 HASHED_BYTES_MAX = 1 << 20
@@ -104,9 +104,9 @@ def _tree(subject: str) -> object:
 class ReadRecorder:
     """Context in which the reads of a job's code are recorded, in this thread and in new ones.
 
-    That code is the user's own and that of `packages`. `codes` are those of its
-    functions that are loaded already. `environment` has the values with which environment variables
-    are recorded. Files in `own_folder` are left out.
+    That code is the user's own and that of `packages`. `codes` are those of its functions that are
+    loaded already. `environment` has the values with which environment variables are recorded.
+    Files in `own_folder` are left out.
     """
 
     def __init__(
@@ -116,7 +116,7 @@ class ReadRecorder:
         environment: Mapping[str, str] = os.environ,
         own_folder: str = "",
     ) -> None:
-        self._packages = tuple(package for package in packages if package != "engine")
+        self._packages = tuple(f"{one}{end}" for one in packages if one != "engine" for end in "/.")
         self._codes, self._environment = codes, environment
         self._own_folders = (*KERNEL_FOLDERS, *filter(None, [own_folder]))
         self._created: set[str] = set()

@@ -2,7 +2,8 @@
 
 Each worker has its own copy of such a variable, so the job would give another result than in one
 process. The variables are those that the user's code names, with the containers and the objects of
-the user's classes inside them. Objects of libraries are not examined, so their caches do not count.
+the user's classes inside them. Of the objects of libraries, only those that hold plain data are
+examined, so the caches of libraries do not count.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from typing import Any
 
 from engine.kernels.checksum import crc32c
 from engine.kernels.contents import identity_digest
+from engine.kernels.shuffle_values import is_instance
 from engine.mapreduce.loading.introspection import MISSING, database_path
 from engine.mapreduce.loading.mapped_arrays import is_array
 from engine.mapreduce.loading.reachable import LARGE_LEVEL, Reachable
@@ -151,7 +153,7 @@ def _bindings_of(scope: Scope) -> dict[str, Any]:
 
 
 def _probes_of(value: Any) -> Iterator[Probe]:
-    """Yield a probe for an array, a buffer or a database in this process's private memory."""
+    """Yield a probe for an array, a buffer, a frame or a database in private memory."""
     while is_array(value) and value.base is not None:  # which may be a mapped file
         value = value.base
     if is_array(value) and not value.dtype.hasobject:
@@ -160,7 +162,21 @@ def _probes_of(value: Any) -> Iterator[Probe]:
         yield lambda: crc32c(memoryview(value).cast("B"))
     elif issubclass(type(value), io.StringIO | io.BytesIO):
         yield lambda: value.closed or hash(value.getvalue())
+    elif is_instance(value, "pandas", "DataFrame") or is_instance(value, "pandas", "Series"):
+        yield partial(_digest_of_frame, value)
     elif type(value).__module__ == "sqlite3":
         connection = getattr(value, "connection", value)
         if database_path(connection) == "":
             yield lambda: database_path(connection) is None or connection.total_changes
+
+
+def _digest_of_frame(frame: Any) -> object:
+    """Return what changes with the shape or the cells of a pandas frame or series."""
+    digests = []
+    for column in (frame,) if frame.ndim == 1 else (one for _, one in frame.items()):
+        if isinstance(column.dtype, sys.modules["numpy"].dtype):
+            digests.append(crc32c(column.to_numpy().tobytes()))  # of objects, their addresses
+        else:
+            with suppress(TypeError, ValueError):  # its cells cannot be hashed
+                digests.append(int(sys.modules["pandas"].util.hash_array(column.array).sum()))
+    return frame.shape, digests

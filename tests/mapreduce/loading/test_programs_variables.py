@@ -46,12 +46,19 @@ CHANGES = {
     "class attribute": ("def f(self, x): return self.kept.append(x), len(self.kept)", "Work.kept"),
     "array": ("import numpy\nsums = numpy.zeros(9)[2:]\n"
         "def f(_, x):\n sums[0] += 1\n return sums[0]", "sums"),
+    "frame": ("import numpy, pandas\nt = pandas.DataFrame({'n': [0]})\n"
+        "def f(_, x):\n t.loc[0, 'n'] += 1\n return t.n[0]", "t"),
+    "nullable column": ("import numpy, pandas\nt = pandas.Series([0], dtype='Int64')\n"
+        "def f(_, x):\n t[0] += 1\n return t[0]", "t"),
     "buffer": ("text = io.StringIO()\ndef f(_, x): return text.write(x), text.tell()", "text"),
 }  # fmt: skip
 CACHES = {
     "functools": "@functools.cache\ndef g(x): return x\nf = lambda _, x: g(x)",
     "logger": "log = logging.getLogger('own')\nf = lambda _, x: log.debug(x)",
     "library": "f = lambda _, x: (re.compile(x).pattern, sys.path.append(x))",
+    "lookup in a frame": "import numpy, pandas\nt = pandas.DataFrame({'a': ['x'], 'b': [[1]]})\n"
+        "t['c'], t['d'], t['e'] = 1.5, t.a.astype('category'), t.a.astype('string[pyarrow]')\n"
+        "t['f'] = pandas.Timestamp(0, tz='UTC')\nf = lambda _, x: (t.loc[0], t.values, t[t.c > 1])",
     "flags": "import enum\nF = enum.Flag('F', 'A B')\nf = lambda _, x: F.A | F.B",
     "first use": "import sqlite3\nbase = None\ndef f(_, x):\n global base\n"
         " base = base or sqlite3.connect(':memory:')",
