@@ -342,7 +342,7 @@ def test_join_of_csv_and_json_lines(cluster, project):
 def test_join_of_text_with_numbers_publishes_nothing(cluster, project):
     Path("users.csv").write_text("id,name\n1,a\n")
     Path("orders.jsonl").write_text('{"user": 1, "item": "tea"}\n')
-    with pytest.raises(JobFailed, match="left keys of type str cannot match"):
+    with pytest.raises(JobFailed, match="left keys of type numeric str cannot match"):
         on_spark(cluster, job("Orders"), "users.csv", "orders.jsonl")
     assert not list(Path("spark").glob("mr-out-*"))
 
