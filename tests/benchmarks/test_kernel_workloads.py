@@ -9,6 +9,8 @@ from support import run
 
 BENCHMARK = ROOT / "benchmarks/run.py"
 WITHOUT_LOOPS = {"accept", "process"}
+OF_ADDRESSES = {"contents"}
+"""Kernels on whose results no two processes agree."""
 
 pytestmark = pytest.mark.skipif(not BENCHMARK.exists(), reason="an sdist has no benchmarks")
 
@@ -32,4 +34,4 @@ def test_two_builds_are_compared_with_their_noise(tmp_path):
 def test_every_kernel_has_a_workload_that_runs(tmp_path):
     names = against_itself(tmp_path, "--rounds", "0")[1]["checked"]
     kernels = {path.stem for path in ROOT.glob("engine/kernels/*.pyi")}
-    assert kernels - {name.partition(".")[0] for name in names} == WITHOUT_LOOPS
+    assert kernels - {name.partition(".")[0] for name in names} == WITHOUT_LOOPS | OF_ADDRESSES

@@ -22,7 +22,6 @@ from typing import Any
 
 from engine.kernels.checksum import crc32c
 from engine.kernels.contents import identity_digest
-from engine.kernels.shuffle_values import is_instance
 from engine.mapreduce.loading.introspection import MISSING, database_path
 from engine.mapreduce.loading.mapped_arrays import is_array
 from engine.mapreduce.loading.reachable import LARGE_LEVEL, Reachable
@@ -162,12 +161,17 @@ def _probes_of(value: Any) -> Iterator[Probe]:
         yield lambda: crc32c(memoryview(value).cast("B"))
     elif issubclass(type(value), io.StringIO | io.BytesIO):
         yield lambda: value.closed or hash(value.getvalue())
-    elif is_instance(value, "pandas", "DataFrame") or is_instance(value, "pandas", "Series"):
+    elif _is_frame(value):
         yield partial(_digest_of_frame, value)
     elif type(value).__module__ == "sqlite3":
         connection = getattr(value, "connection", value)
         if database_path(connection) == "":
             yield lambda: database_path(connection) is None or connection.total_changes
+
+
+def _is_frame(value: Any) -> bool:
+    kinds = (getattr(sys.modules.get("pandas"), name, ()) for name in ("DataFrame", "Series"))
+    return issubclass(type(value), tuple(kinds))
 
 
 def _digest_of_frame(frame: Any) -> object:

@@ -87,7 +87,7 @@ def test_encodings_are_those_of_plain_text():
 def test_packed_file_is_recognized_by_its_own_name():
     one, two = zipped({"b.md": "[c](d)"}), zipped({"e.md": "[c](d)", "f.md": "[c](d)"})
     files = {"a.zip": one, "b.zip": two, "c.md.gz": gzip.compress(b"[c](d)")}
-    assert extract(files)[1] == dict.fromkeys(("a.zip", "e.md", "f.md", "c.md.gz"), "c")
+    assert extract(files)[1] == dict.fromkeys(("a.zip", "b.zip/e.md", "b.zip/f.md", "c.md.gz"), "c")
 
 
 @pytest.mark.parametrize("size", [20, 33, 64, 200])
