@@ -182,7 +182,8 @@ def test_loop_is_resumed_with_another_number_of_rounds(count, calls):
     def pipeline(count, divisor):
         class Begin(Job):
             def map(self, document, line):
-                assert not os.path.exists("calls")
+                with open("calls", "a") as file:
+                    file.write("1")
                 yield "n", 1
 
         class Double(Job):
