@@ -26,9 +26,10 @@ _DETAILS = {
     for side, name in UNMATCHED.items()
 }
 _is_numeral = re.compile(r"\s*[-+]?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][-+]?\d+)?\s*").fullmatch
-_PARTS_MAX = 8
-"""Number of the parts of a key whose types are compared, since the number of counters is
-limited."""
+_EXACT_PARTS = 8
+"""Number of the parts of a key whose exact types name a counter. Counters are limited, so further
+parts are named as in `_ROUGH`, and each that spells a number has a counter of its own."""
+_ROUGH = {_NUMERAL: "str"} | dict.fromkeys(_NUMBERS, "number")
 
 
 class JoinJob(Job):
@@ -219,8 +220,16 @@ def _count_unmatched(
     elif parts is None:
         detail = _DETAILS[side]["int" if type(key) is int else _part_name(key)]
     else:
-        detail = f"{name} of type {_type_name(type(key), [_part_name(one) for one in parts])}"
+        names = [_part_name(one) for one in parts]
+        for place in range(_EXACT_PARTS, len(names)):
+            if names[place] == _NUMERAL:
+                job.increment(_numeral_counter(side, place + 1))
+        detail = f"{name} of type {_type_name(type(key), names)}"
     counters[detail] = counters.get(detail, 0) + 1
+
+
+def _numeral_counter(side: str, place: int) -> str:
+    return f"{UNMATCHED[side]} with {_NUMERAL} as part {place}"
 
 
 def _part_name(part: Any) -> str:
@@ -237,8 +246,7 @@ def _type_name(kind: type, names: list[str]) -> str:
     """Describe the type of a key by those of its parts, such as "int" or "(str, int)"."""
     if kind is not tuple and not hasattr(kind, "__dataclass_fields__"):
         return names[0]
-    if len(names) > _PARTS_MAX:
-        names = [*names[:_PARTS_MAX], "…"]
+    names[_EXACT_PARTS:] = [_ROUGH.get(name, name) for name in names[_EXACT_PARTS:]]
     return f"{'' if kind is tuple else kind.__name__}({', '.join(names)})"
 
 
@@ -275,8 +283,14 @@ def check_key_types(job: Job, counters: Mapping[str, int]) -> None:
         sorted(name.removeprefix(prefix) for name in counters if name.startswith(prefix))
         for prefix in (f"{group} of type " for group in (*UNMATCHED.values(), MATCHED))
     )
-    wrong = [pair for pair in product(left, right + both) if _spells_number(*pair)]
-    wrong += [pair for pair in product(left + both, right) if _spells_number(*pair[::-1])]
+    wrong = [
+        pair for pair in product(left, right + both) if _spells_number(*pair, "left", counters)
+    ]
+    wrong += [
+        pair
+        for pair in product(left + both, right)
+        if _spells_number(pair[1], pair[0], "right", counters)
+    ]
     has_match = counters.get(MATCHED, 0) > counters.get(MATCHED_NONE, 0)
     if not has_match and {*map(_comparable, left)}.isdisjoint(map(_comparable, right)):
         wrong += product(left, right)
@@ -287,11 +301,14 @@ def check_key_types(job: Job, counters: Mapping[str, int]) -> None:
         )
 
 
-def _spells_number(type_name: str, other: str) -> bool:
-    """Return whether one type of key has a text such as "7" where the other has a number."""
+def _spells_number(type_name: str, other: str, side: str, counters: Mapping[str, int]) -> bool:
+    """Return whether a type of key of one side has a text such as "7" where the other type has a
+    number."""
     own, others = (re.split(r"[()]|, ", name) for name in (type_name, other))
     return len(own) == len(others) and any(
-        one == _NUMERAL and two in _NUMBERS for one, two in zip(own, others, strict=True)
+        two in (*_NUMBERS, "number")
+        and (one == _NUMERAL or (one == "str" and _numeral_counter(side, place) in counters))
+        for place, (one, two) in enumerate(zip(own, others, strict=True))
     )
 
 

@@ -275,6 +275,7 @@ shapes = pytest.mark.parametrize(
         lambda part: part,
         lambda part: ("a", part),
         lambda part: (*"abcde", part),
+        lambda part: (*"abcdefghijk", part),
         lambda part: NamedKey("a", part),
         lambda part: Key("a", part),
         lambda part: ("a", Key("a", (part,))),
