@@ -137,7 +137,7 @@ def _is_used(cls: type[Job], name: str) -> bool:
     """Return whether the code of a job refers to its method `name`, or has it under another name.
 
     The method's own body does not count, since it may call `super().setup()` or `django.setup()`.
-    Nor does `self.model.setup()` in another method of the job.
+    Nor does a call of a module's function, or `model.setup()` in another method of the job.
     """
     from engine.mapreduce.loading.reachable import Reachable
 
@@ -152,24 +152,35 @@ def _is_used(cls: type[Job], name: str) -> bool:
         return True
     own = {one.__code__ for key, value in members if key == name for one in _functions_of(value)}
     methods = {value.__code__ for _, value in members if type(value) is FunctionType}
+    foreign = {key for key, _ in reached.variables} - {
+        f"{one.__name__}.{name}" for one in cls.__mro__
+    }
     for top in set(reached.codes) - own:
         receiver = top.co_varnames[0] if top in methods and top.co_argcount else ""
-        if any(_may_refer(code, name, receiver) for code in nested_code(top)):
+        if any(_may_refer(code, name, receiver, foreign) for code in nested_code(top)):
             return True
     texts = (one for top in reached.codes for code in nested_code(top) for one in code.co_consts)
     return name in texts and not {"getattr", "methodcaller"}.isdisjoint(reached.names)
 
 
-def _may_refer(code: CodeType, name: str, receiver: str) -> bool:
-    """Return whether code uses `name` other than in `self.model.NAME`. `receiver` is its name for
-    `self`, or "" if it is no method of the job."""
+def _may_refer(code: CodeType, name: str, receiver: str, foreign: set[str]) -> bool:
+    """Return whether code uses `name` other than in `self.model.NAME`, `local.NAME` or one of the
+    `foreign` variables. `receiver` is its name for `self`, or "" if it is no method of the job."""
     if name not in code.co_names:
         return False
+    own_locals = code.co_varnames[code.co_argcount :] if receiver else ()
     steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
     for index, step in enumerate(steps):
         if step.opcode in dis.hasname and step.argval == name:
-            first, owner = steps[index - 2], steps[index - 1]
-            is_attribute = owner.opname == "LOAD_ATTR" and owner.argval != "__class__"
-            if not (is_attribute and first.argval == receiver):
+            first, owner = (_last_name(one.argval) for one in (steps[index - 2], steps[index - 1]))
+            kind = steps[index - 1].opname
+            is_attribute = kind == "LOAD_ATTR" and owner != "__class__" and first == receiver
+            is_local = "LOAD_FAST" in kind and owner in own_locals
+            if not (is_attribute or is_local or f"{owner}.{name}" in foreign):
                 return True
     return False
+
+
+def _last_name(argument: object) -> object:
+    """Return what an instruction loads last: some have two variables."""
+    return argument[-1] if isinstance(argument, tuple) and argument else argument

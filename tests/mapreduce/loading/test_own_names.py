@@ -1,6 +1,7 @@
 """A built-in name means the built-in setting, option or hook, and a clash is refused."""
 
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 from mapreduce.corpora import command, run_inline, write
@@ -403,6 +404,10 @@ class Model:
         pass
 
 
+LIBRARY = ModuleType("library")
+LIBRARY.setup = print
+
+
 class Starter:
     def setup(self, job):
         job.setup()
@@ -414,6 +419,20 @@ def test_unmarked_hook_is_refused_although_that_of_an_attribute_is_called():
             super().__init__()
             self.model = Model()
             self.model.setup()
+
+        def setup(self):
+            pass
+
+    with pytest.raises(UsageError, match="setup is never called"):
+        output(Own)
+
+
+def test_unmarked_hook_is_refused_although_that_of_a_local_or_a_module_is_called():
+    class Own(Lines):
+        def prepare(self):
+            model = Model()
+            model.setup()
+            LIBRARY.setup()
 
         def setup(self):
             pass
