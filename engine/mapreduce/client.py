@@ -54,7 +54,9 @@ def run(request: Request) -> Summary:
     is as it was before). If this process is killed, the journal stays, and the job can be resumed.
     """
     _validate(request)
-    request = request._replace(out=without_file_scheme(request.out))
+    request = request._replace(
+        out=without_file_scheme(request.out), run_seed=int.from_bytes(os.urandom(7))
+    )
     if request.spreadsheet or request.manifest:
         from engine.mapreduce.outputs.output_flags import apply_output_flags
 

@@ -119,6 +119,7 @@ def hand_to_local_workers(request: Request, workers: int) -> Handover:
         obstacle = "that needs Linux 5.3"
     elif not (obstacle := copy_obstacle(reached, missing := missing_threads())):
         _check_stateless(request, reached, workers)
+        _count_run(request, reached)
         copy = _copy_function(cls, reached, missing, threads)
         names = describe_threads(missing)
         return keep_here(request, reached)._replace(
@@ -159,6 +160,12 @@ def _check_stateless(request: Request, reached: Reachable, workers: int) -> None
         )
 
 
+def _count_run(request: Request, reached: Reachable) -> None:
+    from engine.mapreduce.random_states import count_run
+
+    count_run((generator for _, generator in reached.generators), request.run_seed)
+
+
 def _copy_function(
     cls: type[Job], reached: Reachable, missing: list[MissingThread], threads: int
 ) -> ForkFunction:
@@ -173,7 +180,7 @@ def _copy_function(
     from engine.mapreduce.loading.program_copy import ProgramCopy
     from engine.runtime.workers.threads import missing_threads
 
-    copy, watch = ProgramCopy(cls, reached, threads), JobWatch(reached)
+    copy, watch = ProgramCopy(cls, threads), JobWatch(reached)
     has_constructor, has_forked = "__init__" in dict(own_members(cls)), False
     if has_constructor:
         watch.variables.remember()
@@ -205,6 +212,7 @@ def _send(request: Request, reached: Reachable) -> Handover:
         return handover
     from engine.mapreduce.loading.capture import capture_state
 
+    _count_run(request, reached)
     state = capture_state(
         cls,
         reached,

@@ -18,8 +18,16 @@ from types import BuiltinFunctionType, CodeType, FrameType, FunctionType
 
 from engine.kernels.checksum import crc32c
 from engine.mapreduce.job import Job, own_members
-from engine.mapreduce.library_calls import given_path, may_read_unseen, named_files, path_text
+from engine.mapreduce.library_calls import (
+    generator_call,
+    given_path,
+    may_read_unseen,
+    named_files,
+    path_text,
+    reads_of_command,
+)
 from engine.mapreduce.loading.job_sources import ENGINE_FOLDER, is_user_file
+from engine.mapreduce.random_states import GENERATOR_PACKAGES, global_generators, position_of
 from engine.runtime.system import KERNEL_FOLDERS
 from engine.static_typing import Any
 
@@ -28,6 +36,8 @@ Read = tuple[str, str]
 FILE, EXISTS, NAMES, TREE, VARIABLE = "file:", "exists:", "names:", "tree:", "variable:"
 """The kinds of reads: a file; whether there is one; the names in a folder; all files of a folder or
 a pattern; and an environment variable."""
+RANDOM = "random:"
+"""Marks a global random generator from which the job has drawn without seeding it."""
 CHANGED = "changed:"
 """Marks a variable of the program that the job has changed, and which a resumed job would lack."""
 HASHED_BYTES_MAX = 1 << 20
@@ -55,6 +65,8 @@ def changed_read(reads: Iterable[Iterable[str]]) -> str:
         if name.startswith(CHANGED):
             return f"its changes of {name.removeprefix(CHANGED)} are lost"
         if _digest(name, os.environ) != digest:
+            if name.startswith(RANDOM):
+                return f"it draws numbers from {name.removeprefix(RANDOM)}, which had another seed"
             prefix = "$" if name.startswith(VARIABLE) else ""
             return f"{prefix}{name.partition(':')[2]} has changed"
     return ""
@@ -73,6 +85,8 @@ def _digest(name: str, environment: Mapping[str, str]) -> str:
             return sha256(os.fsencode(environment[subject])).hexdigest()[:16]
         if name.startswith(EXISTS):
             return "yes" if os.path.exists(subject) else ""
+        if name.startswith(RANDOM):
+            return position_of(global_generators()[subject])
         if name.startswith(CHANGED):
             return ""
         found = sorted(os.listdir(subject)) if name.startswith(NAMES) else _tree(subject)
@@ -124,6 +138,7 @@ class ReadRecorder:
         self._read_by_python: set[str] = set()
         self._names: set[str] = set()
         self._unreported: list[tuple[str, str | None]] = []
+        self._positions: dict[str, str] | None = None
         self._other_threads = sys._current_frames().keys() - {get_ident()}
         self._folder = _working_folder()
 
@@ -166,6 +181,38 @@ class ReadRecorder:
     def add_unseen(self, path: str) -> None:
         """Record a file, folder or pattern that a library may read."""
         self.add(FILE if os.path.isfile(path) else TREE, path)
+
+    def add_command(self, command: str, folder: str) -> None:
+        """Record what a shell command that runs in `folder` may read."""
+        for kind, names in zip((FILE, VARIABLE), reads_of_command(command, folder), strict=True):
+            for name in sorted(names):
+                self.add(kind, name)
+
+    def remember_generators(self) -> None:
+        """Record the global generators with their present states, which `changed_read` will find.
+        Without this call, it is expected to find those at the time of `take`."""
+        self._positions = {name: position_of(one) for name, one in global_generators().items()}
+
+    def use_generator(self, package: str, *, is_drawn: bool) -> None:
+        """Record a draw from a global generator, unless the job has seeded that before."""
+        if (name := RANDOM + package) not in self._names:
+            self._names.add(name)
+            digest = None if self._positions is None else self._positions.get(package, "?")
+            self._unreported += [(name, digest)] if is_drawn else []
+
+    def after_setup(self, imported: Mapping[str, str], *, has_program: bool) -> None:
+        """Record what libraries have drawn in `setup`, as for a random projection. `imported` has
+        the first positions of the generators that `remember_generators` has not seen.
+
+        Without a program, a seed can only come from what is compared anyway, so the numbers of
+        tasks do not count.
+        """
+        first = {**imported, **(self._positions or {})}
+        for package, generator in global_generators().items():
+            if first.get(package) not in (None, position_of(generator)):
+                self.use_generator(package, is_drawn=True)
+        if not has_program:
+            self._names.update(RANDOM + package for package in GENERATOR_PACKAGES)
 
     def is_own(self, path: str) -> bool:
         """Return whether a source file is part of the job's code."""
@@ -329,6 +376,10 @@ def _on_call(code: CodeType, offset: int, function: Any, first: Any) -> object:
             for recorder in _recorders:
                 recorder.add(kind, path)
             return None
+    if use := generator_call(function, first):
+        for recorder in _recorders:
+            recorder.use_generator(use[0], is_drawn=use[1])
+        return sys.monitoring.DISABLE
     if not may_read_unseen(function):
         return sys.monitoring.DISABLE
     given = given_path(first)

@@ -16,9 +16,15 @@ from types import FrameType, MethodDescriptorType, WrapperDescriptorType
 
 from engine.mapreduce.job import Job
 from engine.mapreduce.loading.job_sources import is_user_file
+from engine.mapreduce.random_states import global_generators
 from engine.static_typing import Any
 
 _UNSEEN_READERS = ("_sqlite3", "dbm", "shelve", "sqlite3", "subprocess")
+_SEED_FUNCTIONS = (("numpy.random", "seed"), ("torch.random", "manual_seed"))
+_SEEDERS = ("manual_seed", "seed", "set_state", "setstate")
+_WORD_PATTERNS = (r"\w+", r"(?:~/)?[\w./-]+", r"'([\w ./-]+)'", r'"([\w ./-]+)"')
+_SCRIPT_SUFFIXES = (".awk", ".js", ".pl", ".py", ".R", ".rb", ".sh")
+_SCRIPT_CHARACTERS_MAX = 1 << 18
 _PATH_MAX, _ITEMS_MAX, _FOLDERS_MAX = 4096, 100, 10
 
 
@@ -48,6 +54,26 @@ def named_files(argument: Any, frame: FrameType) -> Iterator[str]:
     folders = [text for text in texts if text.strip("./") and os.path.isdir(text)]
     names |= {f"{folder}/{name.lstrip('/')}" for folder in folders[:_FOLDERS_MAX] for name in names}
     return (name for name in sorted(names) if _is_pattern(name) or os.path.isfile(name))
+
+
+def reads_of_command(command: str, folder: str) -> tuple[set[str], set[str]]:
+    """Return the files and the environment variables that a shell command in `folder` names, itself
+    or in the scripts that it names. A name such as `helper` also stands for `helper.py`."""
+    files, variables = set[str](), set[str]()
+    texts = [(re.sub(r">\s*\S+", "", command), folder)]  # without the files that it writes
+    for text, home in texts:
+        words = {word for pattern in _WORD_PATTERNS for word in re.findall(pattern, text)}
+        variables.update(re.findall(r"\$\{?([A-Z]\w*)", text))
+        variables.update(word for word in words if word.isupper() and word in os.environ)
+        paths = {os.path.join(folder, os.path.expanduser(word)) for word in words}
+        paths.update(os.path.join(home, f"{word}.py") for word in words if word.isidentifier())
+        for path in sorted(filter(os.path.isfile, paths - files)):
+            files.add(path)
+            with suppress(OSError, UnicodeError), open(path, encoding="utf-8") as file:
+                script = file.read(_SCRIPT_CHARACTERS_MAX)
+                if script.startswith("#!") or path.endswith(_SCRIPT_SUFFIXES):
+                    texts.append((script, os.path.dirname(path)))
+    return files, variables
 
 
 def files_of_program() -> Iterator[str]:
@@ -82,6 +108,21 @@ def may_read_unseen(function: Any) -> bool:
     return package != "engine" and not is_user_file(
         getattr(sys.modules.get(str(module)), "__file__", "")
     )
+
+
+def generator_call(function: Any, first: Any) -> tuple[str, bool] | None:
+    """If a call uses a global random generator, return its package, and whether the call draws from
+    it as opposed to seeding it. For a method, `first` may be its object."""
+    if not type(function).__name__.endswith(("function", "method")):
+        return None
+    name, module = getattr(function, "__name__", ""), str(getattr(function, "__module__", ""))
+    if (module, getattr(function, "__qualname__", "")) in _SEED_FUNCTIONS:
+        return module.partition(".")[0], False
+    if name.startswith("rand") and module == "torch":
+        return module, True
+    owner = getattr(function, "__self__", first)
+    packages = [package for package, one in global_generators().items() if one is owner]
+    return (packages[0], name not in _SEEDERS) if packages else None
 
 
 def _texts(values: Iterable[Any], depth: int) -> Iterator[str]:

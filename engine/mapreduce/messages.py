@@ -253,6 +253,12 @@ class JobConfig(Record):
     records_reads: bool = False
     """True if workers must report what the job's code reads, since its work can be resumed."""
     has_one_worker: bool = False
+    run_seed: int = 0
+    """Seed of the global random generators whose state a worker does not get from the program."""
+    step: int = 1
+    """Number of this job among those that its pipeline runs."""
+    has_program: bool = False
+    """True if a program has started the job, and may have seeded its generators in any way."""
 
     @property
     def label(self) -> str:

@@ -27,6 +27,7 @@ from engine.mapreduce.fingerprint import (
 from engine.mapreduce.handover import Handover, keep_here, own_hash_seed
 from engine.mapreduce.inputs.blocks import reading_of
 from engine.mapreduce.inputs.documents import DocumentReader
+from engine.mapreduce.inputs.input_files import TWO_PASSES, InputFile
 from engine.mapreduce.inputs.input_list import DisplayNames, InputList
 from engine.mapreduce.inputs.listing import check_outside_output, find_inputs, selection_for
 from engine.mapreduce.inputs.records.record_formats import AUTO, FORMATS
@@ -35,6 +36,7 @@ from engine.mapreduce.job import (
     depends_on_splits,
     is_join,
     is_map_only,
+    shipped_folder,
     split_bytes_of,
 )
 from engine.mapreduce.loading.job_loader import (
@@ -62,7 +64,6 @@ from engine.static_typing import TYPE_CHECKING, Any
 from engine.terminal import print_notice
 
 if TYPE_CHECKING:
-    from engine.mapreduce.inputs.input_files import InputFile
     from engine.mapreduce.job import Job
 
 _TWO_PASSES = "two passes"
@@ -171,14 +172,24 @@ def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:
         release=own_release(),
         start_folder=dict(planned.extra).get("start_folder", ""),
         records_reads=_records_reads(request),
+        run_seed=request.run_seed,
+        step=request.step[0],
+        has_program=plan.handover.variables is not None,
     )
+
+
+def _cannot_start_over(request: Request) -> bool:
+    """Return whether a job must read tar archives in two passes from the start. In the user's own
+    process, a first attempt could leave changes in the program's variables."""
+    return request.on == "inline" and request.app not in BUILT_IN
 
 
 def _records_reads(request: Request) -> bool:
     """Return whether a resume could keep work of the user's code. On Spark, it keeps only the
     finished steps of a pipeline."""
     has_work_to_keep = not request.is_on_spark or request.step[0] < request.step[1]
-    return request.can_resume and has_work_to_keep and request.app not in BUILT_IN
+    is_users = request.app not in BUILT_IN or request.app == "stream"
+    return request.can_resume and has_work_to_keep and is_users
 
 
 class PlanReader:
@@ -265,7 +276,7 @@ class _Planner:
         checksums of its code and inputs. Several steps of planning add entries."""
         self._reads: tuple[tuple[str, str], ...] = ()
         self._class = request.job or request.loaded or find_job_class(self._app)
-        if _TWO_PASSES in self._journaled:
+        if _TWO_PASSES in self._journaled or (not self._records and _cannot_start_over(request)):
             self._selection = self._selection._replace(has_two_passes=True)
 
     def plan(self) -> Plan:
@@ -314,6 +325,7 @@ class _Planner:
         options = request.options + selection.options_for_workers()
         if not _records_reads(request):
             return _create_checked_job(self._class, self._app, options, request), options
+        from engine.mapreduce.apps.stream import Stream, commands_of
         from engine.mapreduce.job_reads import ReadRecorder, constructors_of
         from engine.mapreduce.library_calls import files_of_program
 
@@ -327,6 +339,8 @@ class _Planner:
             self._reads = tuple(read for read in imported if not read[0].endswith(".py"))
             for path in files_of_program() if handover.variables is not None else ():
                 recorder.add_unseen(path)
+        for command in commands_of(job) if isinstance(job, Stream) else ():
+            recorder.add_command(command, shipped_folder(self._class) if job.shipped_files else "")
         self._reads += recorder.take()
         return job, options
 
@@ -449,6 +463,9 @@ def plan_for_this_process(plan: Plan, output: OutputDirectory, *, keeps_work: bo
     if keeps_work and can_keep_work(plan.job, records, extra):
         return plan._replace(recovered=RecoveredJob(records[1:], resumed=True))
     output.reset_job()
+    if _cannot_start_over(plan.request._replace(on="inline")):
+        extra[_TWO_PASSES] = "yes"
+        plan = plan._replace(options=tuple((dict(plan.options) | {TWO_PASSES: "yes"}).items()))
     planned = plan.planned._replace(extra=tuple(extra.items()))
     return plan._replace(planned=planned, recovered=RecoveredJob())
 

@@ -122,6 +122,8 @@ class Request(Record):
     socket pairs instead of ZeroMQ."""
     step: tuple[int, int] = (1, 1)
     """In a pipeline: (number of this step, number of all steps)."""
+    run_seed: int = 0
+    """A random number that `client.run` chooses, and that the steps of a pipeline share."""
     monitor: Any = None
     """Observer that records the progress of the job, for the status page and the report."""
     spreadsheet: bool = False

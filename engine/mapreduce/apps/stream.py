@@ -77,6 +77,12 @@ def combine_command(job: Job) -> str:
     return str(vars(job).get("_engine_combiner", ""))
 
 
+def commands_of(job: Job) -> list[str]:
+    """Return all shell commands of a `Stream` job."""
+    commands = job.settings.get("map"), combine_command(job), job.settings.get("reduce")
+    return [str(command) for command in commands if command]
+
+
 def split_line(line: str) -> Pair:
     """Return the text before the first tab and the text after it, which is None without a tab."""
     key, tab, value = line.partition("\t")

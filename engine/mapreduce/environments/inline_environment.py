@@ -53,9 +53,10 @@ class InlineEnvironment(JobEnvironment):
             if message.records_reads and self._watch is None:
                 from engine.mapreduce.execution.job_watch import JobWatch
                 from engine.mapreduce.loading.reachable import Reachable
+                from engine.mapreduce.random_states import CommonSeed
 
                 self._watch = JobWatch(Reachable.from_job(type(self.plan.job)))
-                self._watch.start(message)
+                self._watch.start(self.plan.job, message, CommonSeed(message.run_seed))
             executor.watch = self._watch
             attach_any_probe(executor)
             self._task_runner = TaskRunner(executor, self._on_report)

@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import io
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack
+from functools import partial
 from time import thread_time_ns
 
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
@@ -16,7 +17,7 @@ from engine.mapreduce.job_reads import CHANGED, FILE, Read, ReadRecorder
 from engine.mapreduce.loading.introspection import database_path
 from engine.mapreduce.loading.reachable import Reachable
 from engine.mapreduce.messages import CHANGED_PROGRAM, JobConfig
-from engine.mapreduce.random_states import RandomStreams
+from engine.mapreduce.random_states import CommonSeed, RandomStreams, position_of, with_globals
 from engine.mapreduce.request import ChangesProgram
 from engine.runtime.system import path_of
 
@@ -34,28 +35,41 @@ class JobWatch:
         """The time that a comparison of the variables takes."""
         self._reached = reached
         self._recorder: ReadRecorder | None = None
-        self._worker: tuple[Job, JobConfig] | None = None
+        self._after_setup: Callable[[list[object]], None] | None = None
+        self._positions: list[tuple[object, str]] = []
+        """The random generators of a job in the program's own process, with their first states."""
         self._random: RandomStreams | None = None
         self._stack = ExitStack()
         self._compared_at: int | None = None
         """CPU time at the last comparison of the variables; None until `setup` has run."""
-        self._has_changed = False
+        self._has_changed = self._is_worker = False
 
-    def start(self, config: JobConfig, own_folder: str = "", hidden: Iterable[str] = ()) -> None:
+    def start(
+        self,
+        job: Job,
+        config: JobConfig,
+        seed: CommonSeed,
+        own_folder: str = "",
+        hidden: Iterable[str] = (),
+    ) -> None:
         """Begin to record the job's reads, if it can be resumed. Files in `own_folder` and the
-        environment variables `hidden` are the worker's own, and not the user's."""
+        environment variables `hidden` are the worker's own, and not the user's. `seed` is stopped
+        after the job's `setup`."""
+        self._after_setup = partial(self._watch_generators, job, config, seed)
+        self._stack.callback(seed.stop)
         if config.records_reads:
             environment = {name: os.environ[name] for name in os.environ.keys() - hidden}
             recorder = ReadRecorder(
                 self._reached.own_packages, self._reached.codes, environment, own_folder
             )
             self._recorder = self._stack.enter_context(recorder)
+            recorder.remember_generators()
             for path in filter(None, (_file_read_by(one) for _, one in self._reached.handles)):
                 recorder.add(FILE, path)
 
-    def enter_worker(self, job: Job, config: JobConfig) -> None:
+    def enter_worker(self) -> None:
         """Give the job random numbers of its own, and fail its tasks if it changes a variable."""
-        self._worker = job, config
+        self._is_worker = True
 
     def stop(self) -> None:
         """Stop recording."""
@@ -68,19 +82,31 @@ class JobWatch:
             started_at = thread_time_ns()
             created = self.variables.remember()
             self._note_cost(started_at)
-            if self._worker is not None and self._random is None:
-                self._random = self._random_streams(*self._worker, created)
+            if self._after_setup is not None:
+                self._after_setup(created)
+                self._after_setup = None
         if self._random is not None:
             self._random.begin_task(number)
 
-    def _random_streams(self, job: Job, config: JobConfig, created: list[object]) -> RandomStreams:
-        """Return the streams of the program's generators, and of those that the job has made."""
+    def _watch_generators(
+        self, job: Job, config: JobConfig, seed: CommonSeed, created: list[object]
+    ) -> None:
+        """Find the program's generators and those that the job has made. A worker seeds them for
+        each task. In the program's process they advance, which is a change like any other."""
+        seed.stop()
+        if self._recorder is not None:
+            self._recorder.after_setup(seed.positions, has_program=config.has_program)
         own = [value for name, value in vars(job).items() if not name.startswith("_engine_")]
-        made = Reachable(
+        found = Reachable(
             (("", value) for value in own + created), skipped=[job, type(job)], skips_tables=True
         )
-        generators = (one for _, one in (*self._reached.generators, *made.generators))
-        return RandomStreams(generators, is_only_worker=config.has_one_worker)
+        of_program, made = ([one for _, one in it.generators] for it in (self._reached, found))
+        if self._is_worker:
+            self._random = RandomStreams(
+                of_program, made, config.step, is_only_worker=config.has_one_worker
+            )
+        else:
+            self._positions = [(one, position_of(one)) for one in with_globals(of_program + made)]
 
     def after_teardown(self) -> None:
         """Accept the changes of the job's `teardown`, and of its next `setup`."""
@@ -105,9 +131,10 @@ class JobWatch:
         if self._has_changed or self._compared_at is None:
             return
         started_at = thread_time_ns()
-        name = self.variables.changed()
+        has_drawn = any(position_of(one) != first for one, first in self._positions)
+        name = "a random generator" if has_drawn else self.variables.changed()
         self._note_cost(started_at)
-        if name and self._worker is not None:
+        if name and self._is_worker:
             error = ChangesProgram.of(name)
             raise AttemptFailed(CHANGED_PROGRAM, str(error), 0, error.cause)
         if name and self._recorder is not None:

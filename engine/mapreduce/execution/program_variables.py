@@ -13,9 +13,9 @@ import io
 import sys
 from array import array
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, MutableMapping, MutableSequence, MutableSet
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
 from re import Pattern
 from types import CellType
 from typing import Any
@@ -30,6 +30,8 @@ from engine.mapreduce.random_states import generator_types
 _PLAIN_BASES = ("abc", "builtins", "collections", "collections.abc", "typing")
 """Modules whose classes keep no caches in the instances of their subclasses."""
 _FACTS = (bool, int, float, str, bytes)
+_BUILT_IN = (dict, list, set, deque)
+_COLLECTIONS = (MutableMapping, MutableSequence, MutableSet)
 _IGNORED, _CONSTANT, _CONTAINER, _OBJECT, _OTHER = range(5)
 
 Scope = Mapping[str, Any] | CellType
@@ -130,7 +132,7 @@ class ProgramVariables:
     def _classify(self, kind: type) -> int:
         if kind in (tuple, frozenset):
             return _CONSTANT
-        if issubclass(kind, dict | list | set | deque):
+        if issubclass(kind, _BUILT_IN):
             return _CONTAINER
         if issubclass(kind, _FACTS):
             return _IGNORED
@@ -152,7 +154,7 @@ def _bindings_of(scope: Scope) -> dict[str, Any]:
 
 
 def _probes_of(value: Any) -> Iterator[Probe]:
-    """Yield a probe for an array, a buffer, a frame or a database in private memory."""
+    """Yield a probe for an object of a library that holds the program's data in private memory."""
     while is_array(value) and value.base is not None:  # which may be a mapped file
         value = value.base
     if is_array(value) and not value.dtype.hasobject:
@@ -167,6 +169,39 @@ def _probes_of(value: Any) -> Iterator[Probe]:
         connection = getattr(value, "connection", value)
         if database_path(connection) == "":
             yield lambda: database_path(connection) is None or connection.total_changes
+    elif type(value).__module__ in ("_blake2", "_hashlib", "hmac") and hasattr(value, "digest"):
+        yield lambda: value.digest() if value.digest_size else value.digest(8)
+    elif type(value).__dictoffset__ and issubclass(type(value), _COLLECTIONS):
+        yield _size_probe(value)
+    elif type(value).__dictoffset__ and hasattr(type(value), "partial_fit"):
+        yield partial(_digest_of_model, value)
+
+
+def _size_probe(collection: Any) -> Probe:
+    """Return a probe for the size of a collection such as a `SortedSet`. Its insides may also have
+    caches, and its size alone may be that of a file or server which all workers share."""
+    attributes = vars(collection)
+
+    @lru_cache(1)
+    def size(digest: int) -> int | None:
+        with suppress(Exception):  # a library may raise anything
+            return len(collection)
+        return None
+
+    def probe() -> int | None:
+        parts = (one for one in attributes.values() if issubclass(type(one), _BUILT_IN))
+        return size(identity_digest([attributes, *parts]))
+
+    return probe
+
+
+def _digest_of_model(model: Any) -> object:
+    """Return what changes if a model learns: its attributes like `coef_`, by the convention of
+    scikit-learn."""
+    learned = [value for name, value in vars(model).items() if name.endswith("_")]
+    numbers = [value for value in learned if issubclass(type(value), int | float)]
+    arrays = [probe() for value in learned if is_array(value) for probe in _probes_of(value)]
+    return repr(numbers), arrays
 
 
 def _is_frame(value: Any) -> bool:

@@ -70,16 +70,21 @@ def start_job(config: messages.JobConfig, threads: int = 1, folder: str = "") ->
     limit_new_pools(threads)
     of_worker = os.environ.keys() - of_program
     gc.disable()
-    if config.app not in BUILT_IN:
-        watch_job_files()
-    job = probed(create_in_worker, "start", config.label)(config, folder)
-    if config.app not in BUILT_IN:
+    create = probed(create_in_worker, "start", config.label)
+    if config.app in BUILT_IN:
+        job = create(config, folder)
+    else:
         from engine.mapreduce.execution.job_watch import JobWatch
         from engine.mapreduce.loading.reachable import Reachable
+        from engine.mapreduce.random_states import CommonSeed
 
+        watch_job_files()
+        seed = CommonSeed(config.run_seed)
+        seed.seed_imported()
+        job = create(config, folder)
         use_watch(watch := _watch or JobWatch(Reachable.from_job(type(job))))
-        watch.enter_worker(job, config)
-        watch.start(config, folder, of_worker)
+        watch.enter_worker()
+        watch.start(job, config, seed, folder, of_worker)
     flush_job_files()  # this finds the files of `__init__`, before `tune_gc` freezes them
     if not job.native:
         tune_gc()

@@ -235,15 +235,12 @@ class _Finder:
     def _is_in_new_partition(self, path: str, identity: tuple[int, int, int]) -> bool:
         """Return whether a further path to a listed file gives other rows, because a partition
         column such as `day` has another value than in each of the file's earlier paths."""
-        from engine.mapreduce.inputs.records.partitions import partitions_of
+        from engine.mapreduce.inputs.partition_paths import are_other_partitions
 
         for entry in self._inputs.between(self._indexed, len(self._inputs)):
             self._paths_of.setdefault(entry.identity, []).append(entry.path)
-        self._indexed, columns = len(self._inputs), partitions_of(path)
-        return all(
-            any(columns.get(name, value) != value for name, value in partitions_of(earlier).items())
-            for earlier in self._paths_of.get(identity, [path])
-        )
+        self._indexed = len(self._inputs)
+        return all(are_other_partitions(path, one) for one in self._paths_of.get(identity, [path]))
 
     def _without_outputs(self, files: Iterable[_Found]) -> Iterator[_Found]:
         """Yield the files of one INPUT, except for the outputs of other jobs. These are yielded

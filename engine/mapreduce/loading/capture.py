@@ -22,13 +22,7 @@ from engine.mapreduce.loading.reachable import Reachable
 from engine.mapreduce.loading.recipes import Recipe
 from engine.mapreduce.loading.reimport import Script, is_importable, names_of_program
 from engine.mapreduce.loading.step_classes import STEP_MARK
-from engine.mapreduce.random_states import (
-    count_job,
-    set_count,
-    set_state,
-    state_of,
-    with_globals,
-)
+from engine.mapreduce.random_states import count_of, set_count, set_state, state_of, with_globals
 from engine.mapreduce.request import NotForWorkers
 
 STATE_BYTES_MAX = 2 << 30
@@ -157,13 +151,13 @@ def _configures_libraries(module: ModuleType, found: Collector) -> bool:
 
 def _send_random_states(reached: Reachable, found: Collector) -> None:
     """Send what variables lack of the job's random generators: the states of the global ones, and
-    how many jobs have used each."""
-    for one, count in count_job(generator for _, generator in reached.generators):
+    how many runs have used each."""
+    for one in with_globals(generator for _, generator in reached.generators):
         is_global = one in with_globals(())
         if type(one).__module__.partition(".")[0] in reached.used_packages:
             if is_global:
                 found.add_if_possible({}, "random", Recipe(set_state, (one, state_of(one))))
-            found.add_if_possible({}, "random", Recipe(set_count, (one, count)))
+            found.add_if_possible({}, "random", Recipe(set_count, (one, count_of(one))))
 
 
 def _remade(found: Collector) -> dict[str, str]:

@@ -21,7 +21,7 @@ from engine.mapreduce.loading.introspection import database_path
 from engine.mapreduce.loading.reachable import Reachable
 from engine.mapreduce.loading.worker_job import use_copied_class
 from engine.mapreduce.loading.written_files import is_engine_file
-from engine.mapreduce.random_states import count_job, set_state, state_of, with_globals
+from engine.mapreduce.random_states import set_state, state_of, with_globals
 from engine.mapreduce.request import NotForWorkers
 from engine.runtime.workers.descriptors import exclusive_descriptors, list_descriptors
 from engine.runtime.workers.process_copy import ProcessState, fork_copy
@@ -117,10 +117,9 @@ class ProgramCopy:
     """Forks this program to create the workers of one job. `threads` limits the thread pools of
     libraries such as BLAS in each worker."""
 
-    def __init__(self, cls: type[Job], reached: Reachable, threads: int) -> None:
+    def __init__(self, cls: type[Job], threads: int) -> None:
         self._cls, self._threads = cls, threads
         self._process = ProcessState()
-        count_job(generator for _, generator in reached.generators)
         # Python seeds its global generator in every fork.
         self._random = [(one, state_of(one)) for one in with_globals(())]
 

@@ -15,8 +15,9 @@ from mapreduce.parquet_jobs import run_rows, save_table
 from mapreduce.web_servers import serving
 from support import import_or_skip
 
+from engine.errors import EngineError
 from engine.mapreduce import Job, client, run
-from engine.mapreduce.inputs.records.partitions import partitions_of
+from engine.mapreduce.inputs.partition_paths import partitions_of
 from engine.mapreduce.outputs.output_reader import read_output
 
 CITIES = ["Oslo", "São Paulo", "a/b=c", "100%", "%41", "a+b", "10:30", "", None]
@@ -165,3 +166,25 @@ def test_linked_file_gives_its_rows_once_in_each_partition(link):
         link(file, f"in/{name}")
     rows = with_partitions("in", "in/day=2", records="csv")
     assert sorted(row["day"] for row in rows) == ["1", "2", "3"]
+
+
+@pytest.mark.parametrize(
+    ("link", "target", "name"),
+    [
+        (os.link, "in/day=1/a.csv", "in/day=2/a.csv"),
+        (os.symlink, "../day=1/a.csv", "in/day=2/a.csv"),
+        (os.symlink, "day=1", "in/day=3"),
+    ],
+)
+def test_archive_that_links_two_partitions_is_refused(link, target, name):
+    def rows():
+        return with_partitions(shutil.make_archive("in", "tar", base_dir="in"), records="csv")
+
+    write("in/day=1/a.csv", "n,m\n1,2\n")
+    os.mkdir("in/day=2")
+    os.symlink("day=1", "in/current")
+    os.link("in/day=1/a.csv", "in/day=1/b.csv")
+    assert rows() == [{"n": "1", "m": "2", "day": "1"}]
+    link(target, name)
+    with pytest.raises(EngineError, match=r"has one file in two partitions, as in/day=.*unpack"):
+        rows()

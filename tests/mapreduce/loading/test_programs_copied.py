@@ -1,6 +1,7 @@
 """Workers as copies of their program: kills, random numbers, connections and limits."""
 
 import ast
+import os
 import sys
 from pathlib import Path
 from textwrap import dedent
@@ -135,6 +136,78 @@ def test_same_seed_gives_the_same_numbers_again_and_no_seed_gives_others(on):
     """)
     assert first == again == inline
     assert set(first).isdisjoint(second)
+
+
+TABLES = """
+    import random
+    AT_TOP = random.random()
+    class Work(Both):
+        @hook
+        def setup(self):
+            import numpy
+            self.draw = lambda: (random.random(), numpy.random.random())
+            self.table = self.draw()
+        def value(self):
+            return (AT_TOP, *self.table), self.draw()
+"""
+
+
+@pytest.mark.parametrize("on", ["local", "spawn"])
+def test_workers_of_a_command_agree_on_generators_that_they_import_themselves(on):
+    import_or_skip("numpy", "test-extras")
+    script(TABLES)
+    for name in ("first", "second"):
+        os.mkdir(name)
+        flags = f"--out={name}-out", "--workers=2", f"--on={on}", f"--set=round={name}"
+        assert engine("mr", "run", "script.py:Work", "large", *flags).code == 0
+    first, second = (
+        [ast.literal_eval(path.read_text()) for path in Path(name).iterdir()]
+        for name in ("first", "second")
+    )
+    assert first[0][0] == first[1][0]
+    assert set(first[0][0]).isdisjoint(second[0][0])
+    assert len({number for _, numbers in first + second for number in numbers}) == 8
+
+
+def test_generator_that_a_task_imports_gives_each_worker_other_numbers():
+    import_or_skip("numpy", "test-extras")
+    one, other = printed("""
+        class Work(Both):
+            def value(self):
+                return __import__("numpy").random.random()
+        print(both(Work))
+    """)
+    assert one != other
+
+
+STEPS = """
+    import random, signal
+    random.seed(1)
+    os.path.lexists("pid") or os.symlink(str(os.getpid()), "pid")
+    class First(Job):
+        def map(self, document, line):
+            yield line, [random.random()]
+    class Next(Job):
+        def map(self, line, numbers):
+            if is_first("killed"):
+                os.kill(int(os.readlink("pid")), 9)
+                signal.pause()
+            yield line, [*numbers, random.random()]
+    class Work(Pipeline):
+        steps = [First, Next, Next]
+"""
+
+
+@pytest.mark.parametrize("on", ["local", "spawn"])
+def test_seeded_steps_draw_other_numbers_each_and_the_same_after_a_kill(on):
+    Path("job.py").write_text(HEAD + dedent(STEPS))
+    command = "mr", "run", "job.py:Work", "in", "--out=out", "--workers=1", f"--on={on}"
+    assert engine(*command).code == -9
+    assert engine(*command, "--resume").err == ""
+    resumed = output_lines()
+    assert engine(*command, "--force").code == 0
+    assert output_lines() == resumed
+    assert len({one for line in resumed for one in ast.literal_eval(line[2:])}) == 6
 
 
 # --- what a copy shares --------------------------------------------------------------------------

@@ -1,13 +1,17 @@
 """A resumed job never mixes the work of two programs."""
 
+import os
+import shutil
 import sqlite3
+import sys
 from contextlib import closing
 from pathlib import Path
 
 import pytest
+from mapreduce.corpora import write
 from mapreduce.loading.scripts import SPAWN, STARTS, inputs, script
 from mapreduce.output_jobs import output_lines
-from support import engine, import_or_skip, in_soak, needs_linux
+from support import engine, import_or_skip, in_soak, needs_linux, run
 
 __all__ = ["inputs"]
 pytestmark = [needs_linux, pytest.mark.new_interpreters]
@@ -102,6 +106,18 @@ def test_resume_notices_state_outside_of_variables(statement, expression, words)
 def test_resume_keeps_the_work_of_a_job_with_a_seeded_generator():
     parts = KILLED.format("0 * dice.getrandbits(1)"), "import random; dice = random.Random(1)"
     assert resumed(*parts, SHAPES["job"], STARTS["run"], factor="1") == (False, "")
+
+
+@with_shapes("library", "random", "numpy.random")
+def test_resume_of_a_program_compares_the_seed_of_a_global_generator(library, shape):
+    import_or_skip("numpy", "test-extras")
+    parts = KILLED.format(f"0 * round({library}.random())"), SHAPES[shape]
+    parts += f"import {library}; {library}.seed(int(sys.argv[2]))", STARTS["run"]
+    for seed, has_changed in (("1", False), ("2", True)):
+        script(*parts, arguments=["1", "1"], code=-9)
+        ran = script(*parts, arguments=["1", seed])
+        assert ("mapped" in ran.out, "had another seed" in ran.err) == (has_changed, has_changed)
+        shutil.rmtree("out"), os.rmdir("killed"), os.remove("pid")
 
 
 # --- what the job's code has read ----------------------------------------------------------------
@@ -205,7 +221,10 @@ def test_resume_starts_over_if_what_the_job_has_read_has_changed(monkeypatch, ca
     set_rate(monkeypatch, 2)
     ran = resume()
     assert output_lines() == ["a 2", "b 2"]
-    assert f"{name} has changed." in ran.err if name else ran.err
+    if (name, shape) == ("late.py", "pipeline"):
+        assert "the code, options or inputs of First may have changed" in ran.err
+    else:
+        assert f"{name} has changed." in ran.err if name else ran.err
 
 
 @with_shapes("place", *PLACES)
@@ -234,6 +253,76 @@ def test_resume_starts_over_if_the_job_has_changed_a_variable(monkeypatch, place
     ran = kill_reader(monkeypatch, place, shape, **parts)()
     assert "since its changes of seen are lost." in ran.err
     assert output_lines() == ["a 1", "b 2"]
+
+
+DRAW = "self.salt = random.random()"
+PROJECTION = "from sklearn.random_projection import GaussianRandomProjection as P; P(1).fit([[1]])"
+DRAWS = {
+    "at the top": ({"top": "import random; salt = random.random()"}, True),
+    "in __init__": ({"top": "import random", "init": DRAW}, True),
+    "in setup": ({"top": "import random", "setup": DRAW}, True),
+    "by a library": ({"top": "import sklearn", "setup": PROJECTION}, True),
+    "by a library that setup imports": ({"setup": PROJECTION}, True),
+    "with a seed": ({"top": "import random; random.seed(1)", "init": DRAW, "setup": DRAW}, False),
+    "with a seed in setup": ({"setup": f"import random; random.seed(1); {DRAW}"}, False),
+    "with NumPy's seed": ({"setup": f"import numpy; numpy.random.seed(1); {PROJECTION}"}, False),
+    "with another's seed": ({"top": "from numpy import random", "setup":
+        f"random.RandomState().seed(1); {DRAW}"}, True),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("case", "place"),
+    [
+        pytest.param(case, place, marks=() if position == turn % len(PLACES) else in_soak)
+        for turn, case in enumerate(DRAWS)
+        for position, place in enumerate(PLACES)
+    ],
+)
+def test_resume_never_mixes_random_tables(monkeypatch, case, place):
+    import_or_skip("sklearn", "test-extras")
+    parts, starts_over = DRAWS[case]
+    ran = kill_reader(monkeypatch, place, "job", **{"value": "1"} | parts)()
+    assert ("mapped" in ran.out, "had another seed" in ran.err) == (starts_over, starts_over)
+
+
+@pytest.mark.parametrize("place", PLACES[:2])
+@pytest.mark.parametrize("generator", ["random", "self.dice"])
+def test_numbers_that_map_draws_keep_the_work_unless_it_would_draw_them_again(
+    monkeypatch, generator, place
+):
+    parts = {"top": "import random", "setup": "self.dice = random.Random(1)"}
+    ran = kill_reader(monkeypatch, place, "job", value=f"{generator}.random()", **parts)()
+    is_inline = place == "--on=inline"
+    assert ("mapped" in ran.out, "changes of a random generator" in ran.err) == (is_inline,) * 2
+
+
+COMMANDS = {
+    "nothing": "",
+    "log": "echo more >> errors.log",
+    "scripts/map.py": "echo '# new' >> scripts/map.py",
+    "scripts/helper.py": "echo '# new' >> scripts/helper.py",
+    "rates.txt": "echo 2 > rates.txt",
+    "$RATE": "export RATE=2",
+    "$NEW": "export NEW=2",
+}
+
+
+@pytest.mark.parametrize("changed", COMMANDS)
+def test_resume_compares_what_the_commands_of_a_stream_name(monkeypatch, changed):
+    set_rate(monkeypatch, 1)
+    write("errors.log", "")
+    write("scripts/helper.py", "import os; open('rates.txt'), os.environ['RATE']")
+    write("scripts/map.py", "import helper; print(input()); open('/dev/stderr', 'a').write('ran')")
+    mapper = f"--set=map={sys.executable} scripts/map.py $NEW 2>>errors.log"
+    reducer = "--set=reduce=mkdir killed 2>/dev/null && kill -9 $PPID; cat"
+    start = f'{sys.executable} -m engine_cmd.main mr run stream in --out=out --on=inline "$@"'
+    assert run(["sh", "-c", f"exec {start}", "-", mapper, reducer]).code == -9
+    ran = run(["sh", "-c", f"{COMMANDS[changed]}\n{start} --resume", "-", mapper, reducer])
+    if changed in ("nothing", "log"):
+        assert (ran.code, ran.err, Path("errors.log").read_text().count("ran")) == (0, "", 1)
+    else:
+        assert (ran.code, f"since {changed} has changed." in ran.err) == (0, True)
 
 
 def test_journal_has_no_value_of_an_environment_variable(monkeypatch):

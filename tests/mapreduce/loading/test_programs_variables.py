@@ -1,5 +1,6 @@
 """A job that changes a variable of its program gives the inline result."""
 
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -51,6 +52,12 @@ CHANGES = {
     "nullable column": ("import numpy, pandas\nt = pandas.Series([0], dtype='Int64')\n"
         "def f(_, x):\n t[0] += 1\n return t[0]", "t"),
     "buffer": ("text = io.StringIO()\ndef f(_, x): return text.write(x), text.tell()", "text"),
+    "hash": ("import hashlib\nh = hashlib.md5()\ndef f(_, x): return h.update(b'x'), h.digest()",
+        "h"),
+    "set of a library": ("import sortedcontainers\nseen = sortedcontainers.SortedSet()\n"
+        "def f(_, x): return x in seen, seen.add(x)", "seen"),
+    "model": ("import numpy, sklearn.linear_model as models\nm = models.SGDRegressor()\n"
+        "def f(_, x): return m.partial_fit([[1]], [int(x)]).coef_", "m"),
 }  # fmt: skip
 CACHES = {
     "functools": "@functools.cache\ndef g(x): return x\nf = lambda _, x: g(x)",
@@ -59,6 +66,10 @@ CACHES = {
     "lookup in a frame": "import numpy, pandas\nt = pandas.DataFrame({'a': ['x'], 'b': [[1]]})\n"
         "t['c'], t['d'], t['e'] = 1.5, t.a.astype('category'), t.a.astype('string[pyarrow]')\n"
         "t['f'] = pandas.Timestamp(0, tz='UTC')\nf = lambda _, x: (t.loc[0], t.values, t[t.c > 1])",
+    "index of a library": "import sortedcontainers as s\nrows = s.SortedList(range(5000))\n"
+        "f = lambda _, x: rows[2500]",
+    "prediction": "import numpy, sklearn.linear_model as models\n"
+        "m = models.SGDRegressor().partial_fit([[1]], [1])\nf = lambda _, x: m.predict([[2]])",
     "flags": "import enum\nF = enum.Flag('F', 'A B')\nf = lambda _, x: F.A | F.B",
     "first use": "import sqlite3\nbase = None\ndef f(_, x):\n global base\n"
         " base = base or sqlite3.connect(':memory:')",
@@ -84,8 +95,9 @@ def lines(inputs):
 
 
 def result(top, on):
-    if "numpy" in top:
-        import_or_skip("numpy", "test-extras")
+    for package in ("numpy", "sortedcontainers"):
+        if package in top:
+            import_or_skip(package, "test-extras")
     ran = script(JOB.format(top, MEMBERS), f"print(list(run(Work, 'large', workers=2, on={on!r})))")
     return ran.out, ran.err
 
@@ -132,6 +144,15 @@ COUNTS = """
 def test_program_sees_each_change_once(in_map, in_reduce, expected):
     ending = "run(Work, 'large', workers=2); print(dict(counts))"
     assert printed(COUNTS.format(in_map, in_reduce), ending) == expected
+
+
+@pytest.mark.parametrize("on", ["", "inline"])
+def test_archive_with_a_replaced_member_changes_a_variable_once(on):
+    with tarfile.open("in.tar", "w") as archive:
+        for name in ("in", "large", "in"):
+            archive.add(name)
+    ending = f"run(Work, 'in.tar', workers=2, on={on!r}); print([counts['a'], counts['004']])"
+    assert printed(COUNTS.format(True, False), ending) == [1, 3]
 
 
 def test_work_that_another_worker_has_finished_without_the_change_is_discarded():

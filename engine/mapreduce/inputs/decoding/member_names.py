@@ -180,9 +180,11 @@ class MemberNames:
 
         That is so if the job selects the link's `name`, but its `target` is hidden or not selected.
         It is also so for a symbolic link to a folder, if `--include` and `--exclude` apply
-        differently below the two names.
+        differently below the two names, and for a link in a partition such as `day=1`.
         """
         name = normal_name(name)
+        if "=" in name and self.folder_state(name) is not None:
+            return True
         if kind == HARD_LINK:
             return bool(self.wanted(name)) and not self._is_wanted(normal_name(target))
         target = posixpath.normpath(posixpath.join(posixpath.dirname(name), target))

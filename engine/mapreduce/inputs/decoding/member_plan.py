@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from tempfile import TemporaryDirectory
 
-from engine.errors import JobFailed
+from engine.errors import JobFailed, UsageError
 from engine.mapreduce.inputs.decoding.member_names import (
     FILE,
     HARD_LINK,
@@ -27,6 +27,7 @@ from engine.mapreduce.inputs.decoding.member_names import (
     MemberNames,
     normal_name,
 )
+from engine.mapreduce.inputs.partition_paths import are_other_partitions
 
 LINKS_MAX = 40
 """Maximum number of symbolic links that are followed to resolve one path, as on Linux."""
@@ -42,6 +43,7 @@ PRAGMA synchronous = OFF;
 CREATE TABLE tree (name BLOB PRIMARY KEY, number INTEGER, target BLOB) WITHOUT ROWID;
 CREATE TABLE own (number INTEGER PRIMARY KEY, name BLOB);
 CREATE TABLE chosen (number INTEGER PRIMARY KEY, name BLOB);
+CREATE TABLE partitioned (number INTEGER PRIMARY KEY, name BLOB);
 """
 
 
@@ -113,6 +115,7 @@ class MemberPlan:
         ):
             self._offer(number, _text(name))
         folders, seen = deque([("", "")]), set()
+        partitions: dict[str, str] = {}  # the first name like `day=1` of each linked folder
         while folders:
             real, shown = folders.popleft()
             span = (_bytes(real), _bytes(real[:-1] + "0")) if real else (b"", b"\xff" * 8)
@@ -125,16 +128,29 @@ class MemberPlan:
                     self._offer(number, name)
                 elif path and len(name) < PATH_BYTES_MAX and not f"{name}/".startswith(f"{path}/"):
                     state = self._names.folder_state(name)
-                    if state is not None and (path, state) not in seen:
-                        seen.add((path, state))
+                    first = partitions.setdefault(path, name) if "=" in name else name
+                    visit = path, state, "=" in name, are_other_partitions(f"{name}/", f"{first}/")
+                    if state is not None and visit not in seen:
+                        seen.add(visit)
                         folders.append((f"{path}/", f"{name}/"))
         for number, name in self._run("SELECT number, name FROM chosen ORDER BY number"):
             yield number, _text(name)
 
     def _offer(self, number: int, name: str) -> None:
         self._beat()
-        if self._names.wanted(name):
-            self._run("INSERT OR IGNORE INTO chosen VALUES (?, ?)", (number, _bytes(name)))
+        if not self._names.wanted(name):
+            return
+        self._run("INSERT OR IGNORE INTO chosen VALUES (?, ?)", (number, _bytes(name)))
+        if "=" in name:
+            self._run("INSERT OR IGNORE INTO partitioned VALUES (?, ?)", (number, _bytes(name)))
+            (key,) = self._run(
+                "SELECT name FROM partitioned WHERE number = ?", (number,)
+            ).fetchone()
+            if are_other_partitions(name, _text(key)):
+                raise UsageError(
+                    f"{self._names.archive} has one file in two partitions, as {_text(key)} and "
+                    f"{name}; unpack it, so that both are read."
+                )
 
     def _resolve(self, path: str) -> tuple[str, int | None]:
         """Follow the symbolic links in a path. Return the real path, or "" if a link is broken, and

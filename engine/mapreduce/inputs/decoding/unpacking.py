@@ -352,7 +352,7 @@ class Unpacker:
         if self._selection.has_two_passes:
             return
         if not is_regular:
-            raise _irregular(names.archive, "a link to a file that is hidden or not selected")
+            raise _irregular(names.archive, "a link that may change which files are read")
         if names.has_maildir:
             raise _irregular(names.archive, "a Maildir")
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from engine.kernels.fields import field_strings, join_fields
 from engine.mapreduce.inputs.blocks import Block, OnUnreadable, RecordReader
-from engine.mapreduce.inputs.records.partitions import partitions_of
+from engine.mapreduce.inputs.partition_paths import partitions_of
 
 Extracted = tuple[bytes, Sequence[int], int, int]
 """The values of one field in all records of a block: (their joined text, the end offset of each

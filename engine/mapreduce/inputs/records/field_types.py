@@ -9,13 +9,13 @@ from typing import Any
 
 from engine.mapreduce.inputs.blocks import Block, Reading
 from engine.mapreduce.inputs.file_types import FLAGS_THAT_LEAVE_OUT, UnreadableFile
+from engine.mapreduce.inputs.partition_paths import partitions_of
 from engine.mapreduce.inputs.records.field_reader import (
     TEXT_TYPE,
     field_names,
     field_path,
     is_index,
 )
-from engine.mapreduce.inputs.records.partitions import partitions_of
 from engine.terminal import quote
 
 _TOKEN = re.compile(r'"((?:[^"\\]++|\\.?)*+)(?:"\s*+(:)?|\Z)|[\[\]{}]|[\w.+-]+', re.DOTALL)

@@ -17,7 +17,7 @@ from engine.mapreduce.inputs.blocks import Reading
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import InputFile
 from engine.mapreduce.inputs.input_list import InputList
-from engine.mapreduce.inputs.records.partitions import partitions_of
+from engine.mapreduce.inputs.partition_paths import partitions_of
 from engine.mapreduce.inputs.records.record_formats import MEMORY_SUFFIXES
 from engine.mapreduce.inputs.task_input import BLOCK_BYTES, read_whole
 

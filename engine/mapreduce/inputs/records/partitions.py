@@ -9,25 +9,9 @@ from operator import eq
 from typing import Any
 
 from engine.mapreduce.inputs.blocks import Block, OnUnreadable, Reading, RecordReader
-from engine.mapreduce.inputs.input_files import InputFile, public_name
+from engine.mapreduce.inputs.input_files import InputFile
+from engine.mapreduce.inputs.partition_paths import partitions_of
 from engine.mapreduce.job import path_to_text
-
-NULL_PARTITION = "__HIVE_DEFAULT_PARTITION__"
-
-
-def partitions_of(path: str) -> dict[str, str | None]:
-    """Return the partition columns in a path, such as {"day": "1"} for `logs/day=1/a.csv`. If a
-    name occurs twice, the inner folder wins."""
-    if "=" not in path:
-        return {}
-    from urllib.parse import unquote
-
-    folders = (part.partition("=") for part in path_to_text(public_name(path)).split("/")[:-1])
-    return {
-        unquote(name): None if value == NULL_PARTITION else unquote(value)
-        for name, sign, value in folders
-        if name and sign
-    }
 
 
 def start_folder(inputs: Iterable[InputFile]) -> str:
