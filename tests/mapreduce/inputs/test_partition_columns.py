@@ -188,3 +188,5 @@ def test_archive_that_links_two_partitions_is_refused(link, target, name):
     link(target, name)
     with pytest.raises(EngineError, match=r"has one file in two partitions, as in/day=.*unpack"):
         rows()
+    with pytest.raises(EngineError, match="has one file in two partitions"):
+        run("wordcount", "in.tar")  # which begins with one pass
