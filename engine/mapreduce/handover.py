@@ -206,7 +206,7 @@ def _copy_function(
 def _send(request: Request, reached: Reachable) -> Handover:
     """Collect the job's code and variables for workers that are new processes. Raises NotForWorkers
     if they cannot be sent."""
-    cls = _class_of_program(request)
+    cls = _class_of_program(request) or _class_with_random_values(request)
     handover = keep_here(request, reached)._replace(hash_seed=FIXED_SEED)
     if cls is None:
         return handover
@@ -221,6 +221,15 @@ def _send(request: Request, reached: Reachable) -> Handover:
         reads_objects=request.has_memory_inputs,
     )
     return handover._replace(state=state)
+
+
+def _class_with_random_values(request: Request) -> type[Job] | None:
+    """Return the class of a command's job if each import of its file would give other values."""
+    from engine.mapreduce.job_reads import UNREPEATABLE
+    from engine.mapreduce.loading.job_loader import import_reads
+
+    reads = import_reads.get(getattr(request.loaded, "__module__", ""), ())
+    return request.loaded if any(digest == UNREPEATABLE for _, digest in reads) else None
 
 
 def digest_variables(request: Request, step: type[Job] | None = None) -> dict[str, str] | None:

@@ -12,7 +12,7 @@ import os
 import stat
 import sys
 from _thread import allocate_lock, get_ident
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from types import BuiltinFunctionType, CodeType, FrameType, FunctionType
 
@@ -25,9 +25,15 @@ from engine.mapreduce.library_calls import (
     named_files,
     path_text,
     reads_of_command,
+    source_of_entropy,
 )
 from engine.mapreduce.loading.job_sources import ENGINE_FOLDER, is_user_file
-from engine.mapreduce.random_states import GENERATOR_PACKAGES, global_generators, position_of
+from engine.mapreduce.random_states import (
+    GENERATOR_PACKAGES,
+    CommonSeed,
+    global_generators,
+    position_of,
+)
 from engine.runtime.system import KERNEL_FOLDERS
 from engine.static_typing import Any
 
@@ -37,7 +43,9 @@ FILE, EXISTS, NAMES, TREE, VARIABLE = "file:", "exists:", "names:", "tree:", "va
 """The kinds of reads: a file; whether there is one; the names in a folder; all files of a folder or
 a pattern; and an environment variable."""
 RANDOM = "random:"
-"""Marks a global random generator from which the job has drawn without seeding it."""
+"""Marks a random generator from which the job has drawn without seeding it."""
+UNREPEATABLE = "?"
+"""The digest of random numbers that no other process gets."""
 CHANGED = "changed:"
 """Marks a variable of the program that the job has changed, and which a resumed job would lack."""
 HASHED_BYTES_MAX = 1 << 20
@@ -138,6 +146,7 @@ class ReadRecorder:
         self._read_by_python: set[str] = set()
         self._names: set[str] = set()
         self._unreported: list[tuple[str, str | None]] = []
+        self._is_import = False
         self._positions: dict[str, str] | None = None
         self._other_threads = sys._current_frames().keys() - {get_ident()}
         self._folder = _working_folder()
@@ -188,6 +197,22 @@ class ReadRecorder:
             for name in sorted(names):
                 self.add(kind, name)
 
+    def run_import(self, load: Callable[[], object]) -> None:
+        """Call `load`, which imports a job's file, and also record the random numbers that it
+        draws. Unlike those of `setup`, they are meant to be the same for all workers."""
+        self._is_import, seed = True, CommonSeed(int.from_bytes(os.urandom(7)))
+        try:
+            load()
+        finally:
+            seed.stop()
+        self.after_setup(seed.positions, has_program=True)
+
+    def use_entropy(self, source: str) -> None:
+        """Record a call such as `uuid4()`, if it is made during an import."""
+        if self._is_import and (name := RANDOM + source) not in self._names:
+            self._names.add(name)
+            self._unreported.append((name, UNREPEATABLE))
+
     def remember_generators(self) -> None:
         """Record the global generators with their present states, which `changed_read` will find.
         Without this call, it is expected to find those at the time of `take`."""
@@ -197,12 +222,12 @@ class ReadRecorder:
         """Record a draw from a global generator, unless the job has seeded that before."""
         if (name := RANDOM + package) not in self._names:
             self._names.add(name)
-            digest = None if self._positions is None else self._positions.get(package, "?")
+            digest = None if self._positions is None else self._positions.get(package, UNREPEATABLE)
             self._unreported += [(name, digest)] if is_drawn else []
 
     def after_setup(self, imported: Mapping[str, str], *, has_program: bool) -> None:
-        """Record what libraries have drawn in `setup`, as for a random projection. `imported` has
-        the first positions of the generators that `remember_generators` has not seen.
+        """Record what libraries have drawn so far, as for a random projection. `imported` has the
+        first positions of the generators that `remember_generators` has not seen.
 
         Without a program, a seed can only come from what is compared anyway, so the numbers of
         tasks do not count.
@@ -380,6 +405,9 @@ def _on_call(code: CodeType, offset: int, function: Any, first: Any) -> object:
         for recorder in _recorders:
             recorder.use_generator(use[0], is_drawn=use[1])
         return sys.monitoring.DISABLE
+    if source := source_of_entropy(function, first):
+        for recorder in _recorders:
+            recorder.use_entropy(source)
     if not may_read_unseen(function):
         return sys.monitoring.DISABLE
     given = given_path(first)

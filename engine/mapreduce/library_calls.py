@@ -22,7 +22,14 @@ from engine.static_typing import Any
 _UNSEEN_READERS = ("_sqlite3", "dbm", "shelve", "sqlite3", "subprocess")
 _SEED_FUNCTIONS = (("numpy.random", "seed"), ("torch.random", "manual_seed"))
 _SEEDERS = ("manual_seed", "seed", "set_state", "setstate")
+_ENTROPY_SOURCES = ("SystemRandom", "urandom", "uuid1", "uuid4", "uuid7")
+_GENERATOR_MAKERS = (
+    *("default_rng", "MT19937", "PCG64", "PCG64DXSM", "Philox", "Random", "RandomState"),
+    *("SeedSequence", "SFC64"),
+)
 _WORD_PATTERNS = (r"\w+", r"(?:~/)?[\w./-]+", r"'([\w ./-]+)'", r'"([\w ./-]+)"')
+_MODULE_ENDS = (".py", "/__init__.py")
+_SYSTEM_PROGRAMS = ("/bin/", "/usr/bin/")
 _SCRIPT_SUFFIXES = (".awk", ".js", ".pl", ".py", ".R", ".rb", ".sh")
 _SCRIPT_CHARACTERS_MAX = 1 << 18
 _PATH_MAX, _ITEMS_MAX, _FOLDERS_MAX = 4096, 100, 10
@@ -58,21 +65,34 @@ def named_files(argument: Any, frame: FrameType) -> Iterator[str]:
 
 def reads_of_command(command: str, folder: str) -> tuple[set[str], set[str]]:
     """Return the files and the environment variables that a shell command in `folder` names, itself
-    or in the scripts that it names. A name such as `helper` also stands for `helper.py`."""
-    files, variables = set[str](), set[str]()
-    texts = [(re.sub(r">\s*\S+", "", command), folder)]  # without the files that it writes
-    for text, home in texts:
+    or in the scripts that it names.
+
+    A name may be that of a program, of a module, or of a file beside a script or in a named folder.
+    """
+    from shutil import which
+
+    command = re.sub(r">\s*\S+", "", command)  # without the files that it writes
+    files, variables, folders = set[str](), set[str](), {folder}
+    texts = [command]
+    for text in texts:
         words = {word for pattern in _WORD_PATTERNS for word in re.findall(pattern, text)}
         variables.update(re.findall(r"\$\{?([A-Z]\w*)", text))
         variables.update(word for word in words if word.isupper() and word in os.environ)
-        paths = {os.path.join(folder, os.path.expanduser(word)) for word in words}
-        paths.update(os.path.join(home, f"{word}.py") for word in words if word.isidentifier())
+        names = {os.path.expanduser(word) for word in words if word.strip("./ ")}
+        names |= {word.replace(".", "/") + end for word in names for end in _MODULE_ENDS}
+        named = (os.path.join(home, name) for home in folders for name in names)
+        folders.update(sorted(filter(os.path.isdir, named))[: max(0, _FOLDERS_MAX - len(folders))])
+        paths = {os.path.normpath(os.path.join(home, name)) for home in folders for name in names}
+        paths.update(filter(None, map(which, words if text is command else ())))
         for path in sorted(filter(os.path.isfile, paths - files)):
             files.add(path)
+            if path.startswith(_SYSTEM_PROGRAMS):
+                continue
             with suppress(OSError, UnicodeError), open(path, encoding="utf-8") as file:
                 script = file.read(_SCRIPT_CHARACTERS_MAX)
                 if script.startswith("#!") or path.endswith(_SCRIPT_SUFFIXES):
-                    texts.append((script, os.path.dirname(path)))
+                    texts.append(script)
+                    folders.add(os.path.dirname(path))
     return files, variables
 
 
@@ -123,6 +143,18 @@ def generator_call(function: Any, first: Any) -> tuple[str, bool] | None:
     owner = getattr(function, "__self__", first)
     packages = [package for package, one in global_generators().items() if one is owner]
     return (packages[0], name not in _SEEDERS) if packages else None
+
+
+def source_of_entropy(function: Any, first: Any) -> str:
+    """Return the name of a callable if this call gives other numbers in each process, as
+    `default_rng()` without a seed does; otherwise ""."""
+    if not (type(function).__name__.endswith(("function", "method")) or type(function) is type):
+        return ""
+    name, module = getattr(function, "__name__", ""), str(getattr(function, "__module__", ""))
+    has_seed = first is not None and first is not sys.monitoring.MISSING
+    is_always = module == "secrets" or name in _ENTROPY_SOURCES
+    is_generator = module.startswith(("random", "numpy.random")) and name in _GENERATOR_MAKERS
+    return name if is_always or (is_generator and not has_seed) else ""
 
 
 def _texts(values: Iterable[Any], depth: int) -> Iterator[str]:

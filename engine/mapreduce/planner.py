@@ -27,7 +27,7 @@ from engine.mapreduce.fingerprint import (
 from engine.mapreduce.handover import Handover, keep_here, own_hash_seed
 from engine.mapreduce.inputs.blocks import reading_of
 from engine.mapreduce.inputs.documents import DocumentReader
-from engine.mapreduce.inputs.input_files import TWO_PASSES, InputFile
+from engine.mapreduce.inputs.input_files import InputFile, selection_of
 from engine.mapreduce.inputs.input_list import DisplayNames, InputList
 from engine.mapreduce.inputs.listing import check_outside_output, find_inputs, selection_for
 from engine.mapreduce.inputs.records.record_formats import AUTO, FORMATS
@@ -465,7 +465,8 @@ def plan_for_this_process(plan: Plan, output: OutputDirectory, *, keeps_work: bo
     output.reset_job()
     if _cannot_start_over(plan.request._replace(on="inline")):
         extra[_TWO_PASSES] = "yes"
-        plan = plan._replace(options=tuple((dict(plan.options) | {TWO_PASSES: "yes"}).items()))
+        selection = selection_of(plan.options)._replace(has_two_passes=True)
+        vars(plan.job)["_engine_selection"] = selection
     planned = plan.planned._replace(extra=tuple(extra.items()))
     return plan._replace(planned=planned, recovered=RecoveredJob())
 

@@ -98,9 +98,10 @@ class CommonSeed:
 
     def __init__(self, seed: int) -> None:
         self._seed = seed
-        self.positions: dict[str, str] = {}
-        """The first `position_of` each of these generators, by its package."""
-        sys.meta_path.insert(0, self)
+        self.positions = {name: position_of(one) for name, one in global_generators().items()}
+        """The first `position_of` each global generator, by its package."""
+        outer = sum(isinstance(finder, CommonSeed) for finder in sys.meta_path)
+        sys.meta_path.insert(outer, self)  # a worker's seed also holds while it imports the job
 
     def seed_imported(self) -> None:
         """Also seed those that are imported already. A worker then sets its program's states."""

@@ -32,6 +32,8 @@ _PLAIN_BASES = ("abc", "builtins", "collections", "collections.abc", "typing")
 _FACTS = (bool, int, float, str, bytes)
 _BUILT_IN = (dict, list, set, deque)
 _COLLECTIONS = (MutableMapping, MutableSequence, MutableSet)
+_NOT_SETS = ("__getitem__", "close")
+"""Methods of tables and of connections, whose insides also change when they are only read."""
 _IGNORED, _CONSTANT, _CONTAINER, _OBJECT, _OTHER = range(5)
 
 Scope = Mapping[str, Any] | CellType
@@ -171,10 +173,40 @@ def _probes_of(value: Any) -> Iterator[Probe]:
             yield lambda: database_path(connection) is None or connection.total_changes
     elif type(value).__module__ in ("_blake2", "_hashlib", "hmac") and hasattr(value, "digest"):
         yield lambda: value.digest() if value.digest_size else value.digest(8)
-    elif type(value).__dictoffset__ and issubclass(type(value), _COLLECTIONS):
+    elif type(value).__dictoffset__ and not issubclass(type(value), type):
+        yield from _probes_of_instance(value)
+
+
+def _probes_of_instance(value: Any) -> Iterator[Probe]:
+    """Yield the probes for a collection, a model, or an index that can only be filled and asked."""
+    has = partial(hasattr, type(value))
+    if issubclass(type(value), _COLLECTIONS):
         yield _size_probe(value)
-    elif type(value).__dictoffset__ and hasattr(type(value), "partial_fit"):
-        yield partial(_digest_of_model, value)
+    elif has("fit") or has("partial_fit"):
+        models = (one for one in _parts_of(value) if hasattr(type(one), "partial_fit"))
+        yield from (partial(_digest_of_model, model) for model in models)
+    elif has("__contains__") and any(map(has, ("add", "insert"))) and not any(map(has, _NOT_SETS)):
+        yield partial(identity_digest, [getattr(one, "__dict__", one) for one in _parts_of(value)])
+
+
+def _parts_of(value: Any) -> Iterator[Any]:
+    """Yield an object of a library, and the containers and objects of that library inside it."""
+    package, seen, level = _package_of(value), {id(value)}, [value]
+    while level:
+        yield from level
+        inner = {id(one): one for one in filter(gc.is_tracked, gc.get_referents(*level))}
+        level = [
+            one
+            for key, one in inner.items()
+            if key not in seen
+            and not issubclass(type(one), type)
+            and (issubclass(type(one), (*_BUILT_IN, tuple)) or _package_of(one) == package)
+        ]
+        seen.update(inner)
+
+
+def _package_of(value: Any) -> str:
+    return str(type(value).__module__).partition(".")[0]
 
 
 def _size_probe(collection: Any) -> Probe:

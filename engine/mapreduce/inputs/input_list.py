@@ -21,7 +21,7 @@ uncompressed. Compressing them too would noticeably slow down a short job."""
 
 
 class InputList:
-    """Append-only list of a job's `InputFile`s. To save memory it is stored in pages of 4,096
+    """List of a job's `InputFile`s. To save memory it is stored in pages of 4,096
     files, and all but the first few pages are compressed."""
 
     def __init__(self) -> None:
@@ -68,6 +68,14 @@ class InputList:
                 is_open = len(self._pages) < OPEN_PAGES
                 self._pages.append(self._last if is_open else _pack(self._last))
                 self._last = []
+
+    def rename(self, index: int, path: str) -> None:
+        """Give the file at `index` another of its paths."""
+        number, at = divmod(index, PAGE_FILES)
+        page = self._page(number)
+        page[at] = page[at]._replace(path=path)
+        if number < len(self._pages):
+            self._pages[number] = page
 
     def __len__(self) -> int:
         return len(self._pages) * PAGE_FILES + len(self._last)

@@ -132,9 +132,9 @@ class _Finder:
         self._inodes: dict[int, int] = {}
         """Bit set of the inodes that were already listed, so that no file is read twice. Each value
         has the bits of 64 consecutive inodes of one device."""
-        self._paths_of: dict[tuple[int, int, int], list[str]] = {}
-        """The paths of the first `_indexed` inputs by their identities. It is only filled once a
-        file in a partition is found again."""
+        self._paths_of: dict[tuple[int, int, int], dict[int, str]] = {}
+        """The paths of the first `_indexed` inputs by their identities and indexes. It is only
+        filled once a file in a partition is found again."""
         self._indexed = 0
         self._folders: dict[int, int] = {}
         """Bit set of the folders that were listed."""
@@ -234,13 +234,23 @@ class _Finder:
 
     def _is_in_new_partition(self, path: str, identity: tuple[int, int, int]) -> bool:
         """Return whether a further path to a listed file gives other rows, because a partition
-        column such as `day` has another value than in each of the file's earlier paths."""
-        from engine.mapreduce.inputs.partition_paths import are_other_partitions
+        column such as `day` has another value than in each of the file's earlier paths.
 
-        for entry in self._inputs.between(self._indexed, len(self._inputs)):
-            self._paths_of.setdefault(entry.identity, []).append(entry.path)
-        self._indexed = len(self._inputs)
-        return all(are_other_partitions(path, one) for one in self._paths_of.get(identity, [path]))
+        If it only adds columns to an earlier path, such as `current/a.csv`, it replaces that.
+        """
+        from engine.mapreduce.inputs.partition_paths import are_other_partitions, has_more_columns
+
+        entries = self._inputs.between(self._indexed, len(self._inputs))
+        for index, entry in enumerate(entries, self._indexed):
+            self._paths_of.setdefault(entry.identity, {})[index] = entry.path
+        self._indexed, paths = len(self._inputs), self._paths_of.get(identity, {})
+        for index, earlier in paths.items():
+            if not are_other_partitions(path, earlier):
+                if has_more_columns(path, earlier):
+                    paths[index] = path
+                    self._inputs.rename(index, path)
+                return False
+        return bool(paths)
 
     def _without_outputs(self, files: Iterable[_Found]) -> Iterator[_Found]:
         """Yield the files of one INPUT, except for the outputs of other jobs. These are yielded

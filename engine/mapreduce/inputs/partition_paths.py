@@ -27,3 +27,8 @@ def are_other_partitions(path: str, other: str) -> bool:
     """Return whether a partition column has different values in two paths."""
     columns = partitions_of(path)
     return any(columns.get(name, value) != value for name, value in partitions_of(other).items())
+
+
+def has_more_columns(path: str, other: str) -> bool:
+    """Return whether a path to a file shows more partition columns than another path to it."""
+    return len(partitions_of(path)) > len(partitions_of(other))

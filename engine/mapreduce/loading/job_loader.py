@@ -368,7 +368,7 @@ def _run_import(module: str, app: str, load: Callable[[], object]) -> None:
             recorder = ReadRecorder(module.split(".")[:1])
             try:
                 with recorder:
-                    load()
+                    recorder.run_import(load)
             finally:
                 import_reads.update(dict.fromkeys(sys.modules.keys() - loaded, recorder.take()))
     except EngineError:

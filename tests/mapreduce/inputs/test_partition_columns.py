@@ -17,6 +17,8 @@ from support import import_or_skip
 
 from engine.errors import EngineError
 from engine.mapreduce import Job, client, run
+from engine.mapreduce.inputs.input_files import InputFile
+from engine.mapreduce.inputs.input_list import OPEN_PAGES, PAGE_FILES, InputList
 from engine.mapreduce.inputs.partition_paths import partitions_of
 from engine.mapreduce.outputs.output_reader import read_output
 
@@ -190,3 +192,23 @@ def test_archive_that_links_two_partitions_is_refused(link, target, name):
         rows()
     with pytest.raises(EngineError, match="has one file in two partitions"):
         run("wordcount", "in.tar")  # which begins with one pass
+
+
+@pytest.mark.parametrize("is_archive", [False, True])
+def test_linked_file_is_read_under_the_path_that_shows_its_partition(is_archive):
+    for name, number in (("day=1/a.csv", 1), ("blobs/b.csv", 2), ("pool/c.csv", 3)):
+        write(f"in/{name}", f"n,m\n{number},0\n")
+    os.mkdir("in/day=2")
+    os.symlink("day=1", "in/current")
+    os.symlink("day=1/a.csv", "in/a.csv")
+    os.symlink("../blobs/b.csv", "in/day=2/b.csv")
+    os.symlink("pool", "in/day=3")
+    given = shutil.make_archive("in", "tar", base_dir="in") if is_archive else "in"
+    assert [row["day"] for row in with_partitions(given, records="csv")] == ["1", "2", "3"]
+
+
+def test_path_of_a_file_in_a_compressed_page_can_be_replaced():
+    inputs, count = InputList(), PAGE_FILES * (OPEN_PAGES + 1) + 1
+    inputs.extend(InputFile(str(number), (1, 0, number)) for number in range(count))
+    inputs.rename(count - 2, "day=1/a")
+    assert [entry.path for entry in inputs][-3:] == [str(count - 3), "day=1/a", str(count - 1)]

@@ -169,6 +169,22 @@ def test_workers_of_a_command_agree_on_generators_that_they_import_themselves(on
     assert len({number for _, numbers in first + second for number in numbers}) == 8
 
 
+def test_new_processes_of_a_command_get_what_its_file_has_drawn_without_a_seed():
+    script("""
+        import random, uuid
+        dice = random.Random()
+        TABLE = dice.random(), uuid.uuid4().hex
+        class Work(Both):
+            def value(self):
+                return TABLE, dice.random()
+    """)
+    os.mkdir("first")
+    ran = engine("mr", "run", "script.py:Work", "large", "--out=out", "--workers=2", "--on=spawn")
+    assert (ran.code, ran.err) == (0, "")
+    one, other = (ast.literal_eval(path.read_text()) for path in Path("first").iterdir())
+    assert (one[0] == other[0], one[1] == other[1]) == (True, False)
+
+
 def test_generator_that_a_task_imports_gives_each_worker_other_numbers():
     import_or_skip("numpy", "test-extras")
     one, other = printed("""

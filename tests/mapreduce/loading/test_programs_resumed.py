@@ -259,6 +259,11 @@ DRAW = "self.salt = random.random()"
 PROJECTION = "from sklearn.random_projection import GaussianRandomProjection as P; P(1).fit([[1]])"
 DRAWS = {
     "at the top": ({"top": "import random; salt = random.random()"}, True),
+    "by a library at the top": ({"top": PROJECTION}, True),
+    "by a new generator": ({"top": "import numpy; dice = numpy.random.default_rng()"}, True),
+    "by a new seeded generator": ({"top": "import random; dice = random.Random(1)"}, False),
+    "as a name": ({"top": "import uuid; name = uuid.uuid4()"}, True),
+    "never": ({"top": "import pandas, scipy.stats, sklearn.ensemble, random, secrets"}, False),
     "in __init__": ({"top": "import random", "init": DRAW}, True),
     "in setup": ({"top": "import random", "setup": DRAW}, True),
     "by a library": ({"top": "import sklearn", "setup": PROJECTION}, True),
@@ -302,6 +307,9 @@ COMMANDS = {
     "log": "echo more >> errors.log",
     "scripts/map.py": "echo '# new' >> scripts/map.py",
     "scripts/helper.py": "echo '# new' >> scripts/helper.py",
+    "scripts/package/part.py": "echo '# new' >> scripts/package/part.py",
+    "scripts/beside.txt": "echo 2 > scripts/beside.txt",
+    "bin/mapper": "echo '# new' >> bin/mapper",
     "rates.txt": "echo 2 > rates.txt",
     "$RATE": "export RATE=2",
     "$NEW": "export NEW=2",
@@ -312,9 +320,14 @@ COMMANDS = {
 def test_resume_compares_what_the_commands_of_a_stream_name(monkeypatch, changed):
     set_rate(monkeypatch, 1)
     write("errors.log", "")
-    write("scripts/helper.py", "import os; open('rates.txt'), os.environ['RATE']")
+    write("scripts/beside.txt", "1")
+    write("scripts/package/part.py", "open('beside.txt')")
+    write("scripts/helper.py", "from package import part; import os; os.environ['RATE']")
     write("scripts/map.py", "import helper; print(input()); open('/dev/stderr', 'a').write('ran')")
-    mapper = f"--set=map={sys.executable} scripts/map.py $NEW 2>>errors.log"
+    write("bin/mapper", f"#!/bin/sh\ntest -s rates.txt && cd scripts && {sys.executable} map.py\n")
+    os.chmod("bin/mapper", 0o755)
+    monkeypatch.setenv("PATH", os.path.abspath("bin"), prepend=":")
+    mapper = "--set=map=mapper $NEW 2>>errors.log"
     reducer = "--set=reduce=mkdir killed 2>/dev/null && kill -9 $PPID; cat"
     start = f'{sys.executable} -m engine_cmd.main mr run stream in --out=out --on=inline "$@"'
     assert run(["sh", "-c", f"exec {start}", "-", mapper, reducer]).code == -9
@@ -322,7 +335,7 @@ def test_resume_compares_what_the_commands_of_a_stream_name(monkeypatch, changed
     if changed in ("nothing", "log"):
         assert (ran.code, ran.err, Path("errors.log").read_text().count("ran")) == (0, "", 1)
     else:
-        assert (ran.code, f"since {changed} has changed." in ran.err) == (0, True)
+        assert (ran.code, f"{changed} has changed." in ran.err) == (0, True)
 
 
 def test_journal_has_no_value_of_an_environment_variable(monkeypatch):

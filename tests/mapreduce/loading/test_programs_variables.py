@@ -56,6 +56,11 @@ CHANGES = {
         "h"),
     "set of a library": ("import sortedcontainers\nseen = sortedcontainers.SortedSet()\n"
         "def f(_, x): return x in seen, seen.add(x)", "seen"),
+    "index of a library": ("import datasketch\nseen = datasketch.MinHashLSH()\n"
+        "def f(_, x):\n m = datasketch.MinHash()\n return x in seen or seen.insert(x, m)", "seen"),
+    "step of a model": ("import sklearn.pipeline as p, sklearn.linear_model as models\n"
+        "m = p.make_pipeline(models.SGDRegressor())\n"
+        "def f(_, x): return m[-1].partial_fit([[1]], [int(x)]).coef_", "m"),
     "model": ("import numpy, sklearn.linear_model as models\nm = models.SGDRegressor()\n"
         "def f(_, x): return m.partial_fit([[1]], [int(x)]).coef_", "m"),
 }  # fmt: skip
@@ -66,7 +71,9 @@ CACHES = {
     "lookup in a frame": "import numpy, pandas\nt = pandas.DataFrame({'a': ['x'], 'b': [[1]]})\n"
         "t['c'], t['d'], t['e'] = 1.5, t.a.astype('category'), t.a.astype('string[pyarrow]')\n"
         "t['f'] = pandas.Timestamp(0, tz='UTC')\nf = lambda _, x: (t.loc[0], t.values, t[t.c > 1])",
-    "index of a library": "import sortedcontainers as s\nrows = s.SortedList(range(5000))\n"
+    "query": "import datasketch\nseen, m = datasketch.MinHashLSH(), datasketch.MinHash()\n"
+        "seen.insert('a', m)\nf = lambda _, x: (x in seen, seen.query(m))",
+    "position in a list": "import sortedcontainers as s\nrows = s.SortedList(range(5000))\n"
         "f = lambda _, x: rows[2500]",
     "prediction": "import numpy, sklearn.linear_model as models\n"
         "m = models.SGDRegressor().partial_fit([[1]], [1])\nf = lambda _, x: m.predict([[2]])",
@@ -95,7 +102,7 @@ def lines(inputs):
 
 
 def result(top, on):
-    for package in ("numpy", "sortedcontainers"):
+    for package in ("datasketch", "numpy", "sklearn", "sortedcontainers"):
         if package in top:
             import_or_skip(package, "test-extras")
     ran = script(JOB.format(top, MEMBERS), f"print(list(run(Work, 'large', workers=2, on={on!r})))")
@@ -151,7 +158,7 @@ def test_archive_with_a_replaced_member_changes_a_variable_once(on):
     with tarfile.open("in.tar", "w") as archive:
         for name in ("in", "large", "in"):
             archive.add(name)
-    ending = f"run(Work, 'in.tar', workers=2, on={on!r}); print([counts['a'], counts['004']])"
+    ending = f"run(Work, 'in.tar', workers=1, on={on!r}); print([counts['a'], counts['004']])"
     assert printed(COUNTS.format(True, False), ending) == [1, 3]
 
 

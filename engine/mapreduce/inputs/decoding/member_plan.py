@@ -27,7 +27,7 @@ from engine.mapreduce.inputs.decoding.member_names import (
     MemberNames,
     normal_name,
 )
-from engine.mapreduce.inputs.partition_paths import are_other_partitions
+from engine.mapreduce.inputs.partition_paths import are_other_partitions, has_more_columns
 
 LINKS_MAX = 40
 """Maximum number of symbolic links that are followed to resolve one path, as on Linux."""
@@ -43,7 +43,6 @@ PRAGMA synchronous = OFF;
 CREATE TABLE tree (name BLOB PRIMARY KEY, number INTEGER, target BLOB) WITHOUT ROWID;
 CREATE TABLE own (number INTEGER PRIMARY KEY, name BLOB);
 CREATE TABLE chosen (number INTEGER PRIMARY KEY, name BLOB);
-CREATE TABLE partitioned (number INTEGER PRIMARY KEY, name BLOB);
 """
 
 
@@ -108,7 +107,7 @@ class MemberPlan:
         the archive.
 
         The name is the file's own if that is selected, and otherwise a selected name that leads to
-        it through a link.
+        it through a link. A name with more partition columns goes before both.
         """
         for number, name in self._run(
             "SELECT number, name FROM own JOIN tree USING (number, name)"
@@ -141,16 +140,16 @@ class MemberPlan:
         if not self._names.wanted(name):
             return
         self._run("INSERT OR IGNORE INTO chosen VALUES (?, ?)", (number, _bytes(name)))
-        if "=" in name:
-            self._run("INSERT OR IGNORE INTO partitioned VALUES (?, ?)", (number, _bytes(name)))
-            (key,) = self._run(
-                "SELECT name FROM partitioned WHERE number = ?", (number,)
-            ).fetchone()
-            if are_other_partitions(name, _text(key)):
-                raise UsageError(
-                    f"{self._names.archive} has one file in two partitions, as {_text(key)} and "
-                    f"{name}; unpack it, so that both are read."
-                )
+        if "=" not in name:
+            return
+        (key,) = self._run("SELECT name FROM chosen WHERE number = ?", (number,)).fetchone()
+        if are_other_partitions(name, _text(key)):
+            raise UsageError(
+                f"{self._names.archive} has one file in two partitions, as {_text(key)} and "
+                f"{name}; unpack it, so that both are read."
+            )
+        if has_more_columns(name, _text(key)):
+            self._run("REPLACE INTO chosen VALUES (?, ?)", (number, _bytes(name)))
 
     def _resolve(self, path: str) -> tuple[str, int | None]:
         """Follow the symbolic links in a path. Return the real path, or "" if a link is broken, and
