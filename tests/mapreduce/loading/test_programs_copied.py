@@ -152,10 +152,12 @@ TABLES = """
 """
 
 
-@pytest.mark.parametrize("on", ["local", "spawn"])
-def test_workers_of_a_command_agree_on_generators_that_they_import_themselves(on):
+@pytest.mark.parametrize(
+    ("on", "top"), [("local", ""), ("spawn", ""), ("spawn", "import numpy.random")]
+)
+def test_workers_of_a_command_agree_on_generators_that_they_import_themselves(on, top):
     import_or_skip("numpy", "test-extras")
-    script(TABLES)
+    script(top, TABLES)
     for name in ("first", "second"):
         os.mkdir(name)
         flags = f"--out={name}-out", "--workers=2", f"--on={on}", f"--set=round={name}"
