@@ -196,6 +196,7 @@ def test_standard_input_is_kept_when_the_job_starts_over():
 
 def test_job_that_has_started_over_resumes_with_two_passes(starts, monkeypatch):
     request, schedule = input_jobs.request(write("a.tar", tar_of(UPDATED))), runners._run_scheduler
+    request = request._replace(app="wordcount", job=None)
 
     def die_in_second_start(*arguments, **named):
         if starts[-1]:
@@ -207,7 +208,7 @@ def test_job_that_has_started_over_resumes_with_two_passes(starts, monkeypatch):
         input_jobs.run_until_killed(request)
     client.run(request._replace(force=False, resume=True))
     assert starts == [False, True, True]
-    assert input_jobs.collected() == [("b.txt", "other"), ("a.txt", "final")]
+    assert Path("out/mr-out-0").read_text() == "final 1\nother 1\n"
     assert "two-passes" not in Path("out/manifest.json").read_text()
     assert client.run(request._replace(force=False, resume=True)).notes["complete"]
 

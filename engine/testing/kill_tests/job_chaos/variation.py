@@ -33,6 +33,7 @@ from engine.mapreduce.job import (
 )
 from engine.mapreduce.loading.job_errors import JOB_EXCEPTIONS
 from engine.mapreduce.messages import Map
+from engine.mapreduce.random_states import CommonSeed
 from engine.record import Record
 from engine.runtime import interpreter
 from engine.testing.kill_tests.job_chaos.call_trace import (
@@ -95,6 +96,8 @@ def set_clock_and_random(variation: Variation) -> None:
     experiment's seed."""
     _install_clock(variation)
     random.seed(variation.random_seed)
+    # A worker would replace that seed with the run's.
+    CommonSeed.seed_imported = lambda self: None  # type: ignore[method-assign]
 
 
 @cache  # a worker that was forked from the coordinator already has the clock
