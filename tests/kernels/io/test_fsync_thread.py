@@ -46,6 +46,7 @@ def test_tickets_become_durable_in_order(files: list[int]) -> None:
         seen = durable
     last = submitted
     eventually(lambda: syncer.durable() == last)
+    assert syncer.durable() == last  # the last round may have ended during the call before
     assert not readable(syncer, 0)
     syncer.close()
 
