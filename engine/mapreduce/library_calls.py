@@ -1,5 +1,5 @@
-"""Finds the files that a job passes to a compiled library or a command, which open them without an
-audit event.
+"""Finds what a job's calls read without an audit event: the files that it passes to a compiled
+library or a command, and random generators.
 
 Python shows only the first argument of a call, so the constants and variables of the calling
 function stand in for the others. A file that is found in vain only makes a resume repeat work.

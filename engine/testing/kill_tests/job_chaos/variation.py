@@ -96,7 +96,7 @@ def set_clock_and_random(variation: Variation) -> None:
     experiment's seed."""
     _install_clock(variation)
     random.seed(variation.random_seed)
-    # A worker would replace that seed with the run's.
+    # Keep a new worker from replacing the experiment's seed with its `run_seed`.
     CommonSeed.seed_imported = lambda self: None  # type: ignore[method-assign]
 
 
