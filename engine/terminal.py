@@ -106,27 +106,6 @@ def print_notice(text: str) -> None:
     print_progress(f"engine: {text}")
 
 
-def can_ask() -> bool:
-    """Return whether a user can answer a question: stdin is a terminal, and this process runs in
-    its foreground."""
-    try:
-        return os.isatty(0) and os.tcgetpgrp(0) == os.getpgrp()
-    except OSError:  # the terminal belongs to another session
-        return False
-
-
-def confirm(question: str) -> bool:
-    """Ask on the terminal, even if the output is redirected, and return whether the next line of
-    stdin is "y" or "yes"."""
-    with open("/dev/tty", "w", encoding="utf-8") as terminal:
-        text = message_text([f"{question} [y/N]"], terminal).removesuffix("\n")
-        _write(terminal, f"{text} ", True)
-        answer = sys.stdin.buffer.readline()
-        if not answer.endswith(b"\n"):  # Ctrl-D
-            _write(terminal, "\n", True)
-    return answer.strip().lower() in (b"y", b"yes")
-
-
 def can_redraw() -> bool:
     """Return whether stderr is a terminal that supports `redraw_line`."""
     return sys.stderr.isatty() and os.environ.get("TERM") != "dumb"

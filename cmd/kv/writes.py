@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from engine.errors import NotFoundError, RefusedError
-from engine.terminal import can_ask, confirm, print_notice
+from engine.errors import NotFoundError, UsageError
+from engine.terminal import print_notice
 from engine_cmd.flags import kv_parser, non_negative_int, print_json, print_result
-from engine_cmd.kv.client_flags import connect, count_keys, key_parser, parse_flags
+from engine_cmd.kv.client_flags import connect, key_parser, parse_flags
 from engine_cmd.kv.values import read_value, text_bytes, value_flags
 
 if TYPE_CHECKING:
@@ -58,36 +58,34 @@ def append(argv: list[str]) -> int:
 
 def delete(argv: list[str]) -> int:
     """remove a key, or all with a prefix"""
-    parser = key_parser("delete", "Delete a key; exit code 3 if it does not exist.")
+    parser = kv_parser("delete", "Delete a key; exit code 3 if it does not exist.")
+    parser.add_argument("key", metavar="KEY", nargs="?")
     parser.flag("--prefix", "delete all keys with this prefix; above 10,000 keys, not atomically")
-    parser.flag("--yes", "with an empty prefix, delete all keys without asking on the terminal")
+    parser.flag("--all", "delete every key of the store; takes no KEY")
     flags = parse_flags(parser, argv)
+    if flags.all and (flags.key is not None or flags.prefix):
+        raise UsageError("--all deletes every key of the store: leave out KEY and --prefix.")
+    if flags.prefix and not flags.key:
+        raise UsageError("An empty prefix would delete every key: use --all if you mean that.")
+    if flags.key is None and not flags.all:
+        raise UsageError("No key given: name the KEY to delete.")
     with connect(flags) as store:
-        if flags.prefix:
-            if not flags.key and not flags.yes and can_ask():
-                _confirm_deleting_all(store)
-            result = _delete_prefix(store, text_bytes(flags.key))
+        if flags.all or flags.prefix:
+            result = _delete_prefix(store, text_bytes(flags.key or ""))
         else:
             result = {"deleted": int(store.delete(text_bytes(flags.key)))}
-    if not result["deleted"]:
+    if not result["deleted"] and not flags.all:
         raise NotFoundError(f"The key {flags.key!a} does not exist.")
     print_result(flags, result, str(result["deleted"]))
     return 0
 
 
-def _confirm_deleting_all(store: Store) -> None:
-    """Ask the user before all keys are deleted, since an empty prefix often comes from an unset
-    shell variable. Raises RefusedError unless the user agrees or the store is empty."""
-    count = store.count()
-    if count and not confirm(f"The prefix is empty. Delete the whole store's {count_keys(count)}?"):
-        raise RefusedError("Nothing was deleted: give a prefix, or --yes to delete all keys.")
-
-
 def _delete_prefix(store: Store, prefix: bytes) -> dict[str, int]:
     from engine.kv.client.deletes import RangeDeletion
+    from engine.kv.client.operations import delete_all, delete_range
     from engine.kv.commands import prefix_end
 
-    deletion = RangeDeletion(prefix, prefix_end(prefix))
+    deletion = RangeDeletion(delete_range(prefix, prefix_end(prefix)) if prefix else delete_all())
     with deletion.reporting_progress():
         for request in deletion.requests():
             store.run(request)

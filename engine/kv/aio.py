@@ -132,16 +132,16 @@ class AsyncStore:
 
     async def delete_range(self, start: Text, end: Text) -> int:
         """Delete all keys from `start` to before `end`: see `Store.delete_range`."""
-        deletion = RangeDeletion(start, end)
-        with deletion.reporting_progress():
-            for request in deletion.requests():
-                await self.run(request)
-        return deletion.deleted
+        return await _delete(self, operations.delete_range(start, reads.as_range_end(end)))
 
     async def delete_prefix(self, prefix: Text) -> int:
-        """Delete all keys with a prefix and return their count."""
+        """Delete all keys with a prefix, which must not be empty, and return their count."""
         name = operations.as_bytes(prefix)
         return await self.delete_range(name, commands.prefix_end(name))
+
+    async def delete_all(self) -> int:
+        """Delete every key of the store and return their count."""
+        return await _delete(self, operations.delete_all())
 
     async def cas(self, key: Text, expected: Text | None, value: Text, *, lease: int = 0) -> bool:
         """Write a key if its value equals `expected`, or with `expected=None` if the key does not
@@ -337,6 +337,14 @@ async def _run_steps[Result](store: AsyncStore, steps: reads.Steps[Result]) -> R
     except StopIteration as stop:
         result: Result = stop.value
         return result
+
+
+async def _delete(store: AsyncStore, whole: PreparedRequest) -> int:
+    deletion = RangeDeletion(whole)
+    with deletion.reporting_progress():
+        for request in deletion.requests():
+            await store.run(request)
+    return deletion.deleted
 
 
 async def _read_pages(store: AsyncStore, cursor: reads.RangeCursor) -> AsyncIterator[Page]:

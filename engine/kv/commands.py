@@ -120,10 +120,10 @@ __all__ = [
     "SESSION_BYTES", "SESSION_EXPIRED", "SLOTS", "STALE", "TIME_MAX", "TOO_LARGE", "TOO_MANY",
     "TXN", "TXN_OPS_MAX", "VALUE", "VERSION", "WITH_LEVEL",
     "WRONG_KIND", "Answer", "Command", "Entry", "Operation", "append", "at_revision",
-    "cas_revision", "cas_value", "compact", "compare", "configure", "delete", "delete_range",
-    "end_session", "get", "get_info", "get_limits", "key_range", "lease_get", "lease_grant",
-    "lease_keep_alive", "lease_revoke", "leases", "leases_after", "new_session", "next_key",
-    "operations_in", "operations_with", "pack_entry", "pack_frame", "prefix_end", "put",
+    "cas_revision", "cas_value", "compact", "compare", "configure", "delete", "delete_all",
+    "delete_range", "end_session", "get", "get_info", "get_limits", "key_range", "lease_get",
+    "lease_grant", "lease_keep_alive", "lease_revoke", "leases", "leases_after", "new_session",
+    "next_key", "operations_in", "operations_with", "pack_entry", "pack_frame", "prefix_end", "put",
     "put_version", "request", "revision_to_read", "txn", "unpack_answers", "unpack_entry",
 ]  # fmt: skip
 
@@ -440,8 +440,19 @@ def delete(key: Text) -> Command:
 
 
 def delete_range(start: Text, end: Text | None) -> Command:
-    """Build the deletion of the keys from `start` to before `end`; see `key_range`."""
-    return DELETE_RANGE, as_bytes(start), as_optional_bytes(end)
+    """Build the deletion of the keys from `start` to before `end`; see `key_range`. Raises
+    UsageError if both are empty, which is often an accident: see `delete_all`."""
+    command = DELETE_RANGE, as_bytes(start), as_optional_bytes(end)
+    if command == delete_all():
+        raise UsageError(
+            "An empty prefix or range would delete every key: use `delete_all` if you mean that."
+        )
+    return command
+
+
+def delete_all() -> Command:
+    """Build the deletion of every key."""
+    return DELETE_RANGE, b"", b""
 
 
 def cas_value(key: Text, expected: Text | None, value: Text, lease: int = 0) -> Command:

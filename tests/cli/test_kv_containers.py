@@ -108,7 +108,7 @@ def test_containers_arrive_in_the_other_kind_of_store(
     assert kv("export", "out").out.startswith("exported 8 keys")
     other = folders["sharded" if kind == "plain" else "plain"]
     with Store(other, timeout=WATCHDOG) as target:
-        target.delete_prefix("")
+        target.delete_all()
         for _ in range(2):
             assert kv("import", "out", "--cluster", other) == (0, "imported 8 keys\n", "")
         assert {name: target.members(name) for name in SAMPLES} == AS_PYTHON

@@ -44,7 +44,7 @@ def folder(
 def store(folder: str) -> Iterator[Store]:
     """Return a client of the store, which has no keys."""
     with Store(folder, timeout=WATCHDOG) as client:
-        client.delete_prefix("")
+        client.delete_all()
         yield client
 
 
@@ -111,7 +111,7 @@ def test_pages_continue_in_both_directions_and_at_one_revision(store: Store, kv:
     assert store.get_many(keys) == list(store.range())
     rows = store.range(revision=page.revision)
     first = next(rows)
-    store.delete_prefix("")
+    store.delete_all()
     put_all(store, "9")
     assert [found[:2] for found in (first, *rows)] == [(key, LARGE) for key in keys]
     assert store.count(revision=page.revision) == len(keys)

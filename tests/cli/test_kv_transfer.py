@@ -59,7 +59,7 @@ def store(
     monkeypatch.setenv("ENGINE_CLUSTER", folders[kind])
     monkeypatch.chdir(tmp_path)
     with Store(folders[kind], timeout=WATCHDOG) as made:
-        made.delete_prefix("")
+        made.delete_all()
         for lease in list(made.leases()):
             made.run(operations.lease_revoke(lease.id))
         yield made
@@ -97,7 +97,7 @@ def test_keys_and_leases_arrive_in_the_other_kind_of_store(
     assert kv("export", "all.gz").out.startswith("exported 21 keys of revision ")
     other = folders["sharded" if kind == "plain" else "plain"]
     with Store(other, timeout=WATCHDOG) as target:
-        target.delete_prefix("")
+        target.delete_all()
         assert kv("import", "all.gz", "--cluster", other) == (0, "imported 21 keys\n", "")
         assert values(target) == values(store)
         leases = sorted((lease.ttl, lease.keys) for lease in target.leases() if lease.keys)

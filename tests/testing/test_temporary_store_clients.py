@@ -37,7 +37,7 @@ def store(request: pytest.FixtureRequest) -> Iterator[TemporaryStore]:
 @pytest.fixture
 def client(store: TemporaryStore) -> Iterator[Store]:
     with Store(store.cluster, timeout=WATCHDOG) as made:
-        made.delete_prefix("")
+        made.delete_all()
         yield made
         store.heal()
 
@@ -225,7 +225,7 @@ def test_program_is_paused_and_then_killed_between_two_requests(store, client, m
         eventually(lambda: child.status() == psutil.STATUS_STOPPED)
         store.heal()
     assert program.returncode == 0
-    assert client.delete_prefix("") == 3
+    assert client.delete_all() == 3
     with holder(store, kind) as program:
         store.kill_program(program.pid, "second")
         assert client.get("second") is None  # a request of another process

@@ -9,21 +9,21 @@ from typing import Any
 from engine.errors import EngineError, OutcomeUnknown
 from engine.kv import commands
 from engine.kv.client import operations
-from engine.kv.client.operations import PreparedRequest, Text, as_bytes
-from engine.kv.client.reads import as_range_end
+from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.response_errors import unwrap
 
 
 class RangeDeletion:
-    """Deletes the keys from `start` to before `end`. It first tries a single request. If the range
-    is too large for that, it deletes the range piece by piece, in key order.
+    """Deletes the keys of a range. It first tries the single request `whole`. If the range is too
+    large for that, it deletes the range piece by piece, in key order.
 
     The caller runs each request that `requests` yields, one after the other, inside
     `reporting_progress`.
     """
 
-    def __init__(self, start: Text, end: Text | None) -> None:
-        self._start, self._end = as_bytes(start), as_range_end(end)
+    def __init__(self, whole: PreparedRequest) -> None:
+        self._whole = whole
+        _, self._start, self._end = whole.command
         self.deleted = self.parts = 0
         """Progress so far: the number of deleted keys, and in `parts` the number of requests that
         deleted any."""
@@ -61,8 +61,8 @@ class RangeDeletion:
                 f"request. The next part failed: {error}"
             ) from error
 
-    def _delete_before(self, end: bytes | None) -> PreparedRequest:
-        request = operations.delete_range(self._start, end)
+    def _delete_before(self, end: bytes) -> PreparedRequest:
+        request = self._whole._replace(command=(commands.DELETE_RANGE, self._start, end))
 
         def decode(answer: tuple[Any, ...], attempts: int) -> int:
             self._was_refused = answer[:2] == (commands.TOO_MANY, "range")

@@ -39,7 +39,7 @@ from engine.record import Record
 
 __all__ = [
     "PreparedRequest", "append", "cas", "cas_revision", "compact", "configure", "delete",
-    "delete_range", "get", "info", "lease_grant", "lease_keep_alive", "lease_revoke",
+    "delete_all", "delete_range", "get", "info", "lease_grant", "lease_keep_alive", "lease_revoke",
     "lease_time_to_live", "limits", "page", "put", "put_version", "txn",
 ]  # fmt: skip
 
@@ -261,6 +261,11 @@ def delete(key: Text) -> PreparedRequest:
 def delete_range(start: Text, end: Text | None) -> PreparedRequest:
     """Delete a range with one request, which is refused for more than `ROWS_MAX` keys."""
     return _write(commands.delete_range(start, end), _decode_count)
+
+
+def delete_all() -> PreparedRequest:
+    """Delete every key with one request, which is refused for more than `ROWS_MAX` keys."""
+    return _write(commands.delete_all(), _decode_count)
 
 
 def cas(key: Text, expected: Text | None, value: Text, lease: int = 0) -> PreparedRequest:

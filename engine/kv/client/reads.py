@@ -3,8 +3,6 @@ and `AsyncStore` share."""
 
 from __future__ import annotations
 
-import sys
-import warnings
 from collections.abc import Callable, Generator, Iterable
 from typing import Any, TypedDict
 
@@ -42,22 +40,12 @@ class RangeOptions(TypedDict, total=False):
     revision: int | None
 
 
-def as_range_end(end: Text | None) -> bytes | None:
-    """Convert the `end` argument of a client's method to bytes, or keep None.
-
-    None selects only the key `start`, although it looks like "no end", so it causes a warning. That
-    is a UserWarning, since a DeprecationWarning would be hidden outside `__main__`.
-    """
-    if end is not None:
-        return as_bytes(end)
-    level, frame = 1, sys._getframe()
-    while frame.f_back and frame.f_globals.get("__name__", "").startswith("engine."):
-        level, frame = level + 1, frame.f_back
-    warnings.warn(
-        'With None as its end, a range is only the key `start`: pass b"" for a range without end.',
-        stacklevel=level,
-    )
-    return None
+def as_range_end(end: Text) -> bytes:
+    """Convert the `end` argument of a client's method to bytes. Raises UsageError for None, which
+    means "only the key `start`" in a command, but looks like "no end"."""
+    if end is None:
+        raise UsageError('The end of a range cannot be None: pass b"" for a range without end.')
+    return as_bytes(end)
 
 
 def check_steps(steps: object) -> None:

@@ -202,23 +202,24 @@ class Store(Closeable):
         return bool(self.run(operations.delete(key)))
 
     def delete_range(self, start: Text, end: Text) -> int:
-        """Delete all keys from `start` to before `end` (b"": no end) and return their count. An
-        `end` of None deletes only the key `start`, with a warning.
+        """Delete all keys from `start` to before `end` (b"": no end) and return their count.
+        Raises UsageError if both are empty: see `delete_all`.
 
         Up to 10,000 keys are deleted atomically; in a sharded store, those of each shard. More are
         deleted in several steps, between which other requests are carried out. Repeat the call if
         it fails midway.
         """
-        deletion = RangeDeletion(start, end)
-        with deletion.reporting_progress():
-            for request in deletion.requests():
-                self.run(request)
-        return deletion.deleted
+        return _delete(self, operations.delete_range(start, reads.as_range_end(end)))
 
     def delete_prefix(self, prefix: Text) -> int:
-        """Delete all keys with a prefix and return their count: see `delete_range`."""
+        """Delete all keys with a prefix, which must not be empty, and return their count: see
+        `delete_range`."""
         name = operations.as_bytes(prefix)
         return self.delete_range(name, commands.prefix_end(name))
+
+    def delete_all(self) -> int:
+        """Delete every key of the store and return their count: see `delete_range`."""
+        return _delete(self, operations.delete_all())
 
     def cas(self, key: Text, expected: Text | None, value: Text, *, lease: int = 0) -> bool:
         """Write a key if its value equals `expected`, or with `expected=None` if the key does not
@@ -291,7 +292,7 @@ class Store(Closeable):
         revision: int | None = None,
     ) -> Iterator[KeyValue]:
         """Yield the keys from `start` to before `end` (b"": no end) in order, at most `limit` (0:
-        all). An `end` of None yields only the key `start`, with a warning.
+        all).
 
         `reverse` begins with the last key, `after` continues after a key in either direction, and
         with `keys_only` all values are b"". Keys are read page by page, so a key that changes
@@ -342,8 +343,7 @@ class Store(Closeable):
         local: bool = False,
         revision: int | None = None,
     ) -> int:
-        """Return the number of keys from `start` to before `end` (b"": no end). An `end` of None
-        counts only the key `start`, with a warning."""
+        """Return the number of keys from `start` to before `end` (b"": no end)."""
         request = operations.page(
             start, reads.as_range_end(end), 0, commands.COUNT_ONLY, local=local, revision=revision
         )
@@ -463,6 +463,14 @@ class Store(Closeable):
         be."""
         configuration = self._engine_connections.configuration
         return 1 if configuration is None else len(configuration.owners)
+
+
+def _delete(store: Store, whole: PreparedRequest) -> int:
+    deletion = RangeDeletion(whole)
+    with deletion.reporting_progress():
+        for request in deletion.requests():
+            store.run(request)
+    return deletion.deleted
 
 
 def _read_pages(store: Store, cursor: reads.RangeCursor) -> Iterator[Page]:

@@ -51,7 +51,7 @@ def flush(gateway: CommandGateway, client: Client, args: Args) -> None:
         elif page.keys:
             end = b"" if page.ends_part else commands.next_key(page.keys[-1])
             deletions = [
-                commands.delete_range(*one) for one in ranges_within(ranges, position.key, end)
+                (commands.DELETE_RANGE, *one) for one in ranges_within(ranges, position.key, end)
             ]
             part = position.parts[position.part]
             part.call(WRITE, deletions, partial(on_deleted, position, page))

@@ -8,6 +8,7 @@ from kv.machine_requests import run_request
 from engine.errors import ConnectionFailed, OutcomeUnknown
 from engine.kv import commands
 from engine.kv.client.deletes import RangeDeletion
+from engine.kv.client.operations import delete_range
 from engine.kv.state.state_machine import KvStateMachine
 
 
@@ -21,7 +22,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> KvStateMachine:
 
 
 def test_part_that_has_grown_is_divided(machine: KvStateMachine) -> None:
-    deletion = RangeDeletion("b", "z")
+    deletion = RangeDeletion(delete_range("b", "z"))
     for position, request in enumerate(deletion.requests()):
         if position == 2:  # after the first page was read
             for n in range(9):
@@ -31,7 +32,7 @@ def test_part_that_has_grown_is_divided(machine: KvStateMachine) -> None:
 
 
 def test_failure_after_a_part_is_not_reported_as_nothing_done(machine: KvStateMachine) -> None:
-    deletion = RangeDeletion("b", "z")
+    deletion = RangeDeletion(delete_range("b", "z"))
 
     def fail_after(parts: int) -> None:
         with deletion.reporting_progress():

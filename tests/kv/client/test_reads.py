@@ -152,7 +152,7 @@ def test_value_older_than_history_is_readable_until_a_snapshot_is_loaded() -> No
 
 def test_replaced_records_survive_sharding() -> None:
     machine, keys = KvStateMachine(), [b"%d" % number for number in range(9)]
-    write(machine, *[c.put(key, key) for key in keys], c.compact(9), c.delete_range(b"", b""))
+    write(machine, *[c.put(key, key) for key in keys], c.compact(9), c.delete_all())
     group = split_store(machine, EnableSharding(5, 1, 3, (), True))
     assert group is not None
     shards = [served.machine for served in group.serving.values()]

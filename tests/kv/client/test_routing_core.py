@@ -256,7 +256,7 @@ def learn_slowly(client: RoutingHarness) -> None:
     client.receive("a", Configuration(1, 0, two_groups()))
 
 
-@pytest.mark.parametrize("command", [c.delete_range(b"", b""), c.lease_grant(5), c.compact(0)])
+@pytest.mark.parametrize("command", [c.delete_all(), c.lease_grant(5), c.compact(0)])
 def test_first_write_reaches_all_shards_although_the_store_is_slow(command: c.Command) -> None:
     client = RoutingHarness()
     request = client.submit(command)
@@ -275,7 +275,7 @@ def test_first_transaction_across_slots_is_refused_although_the_store_is_slow() 
 
 def test_writes_keep_their_order_behind_the_probe() -> None:
     client = RoutingHarness()
-    writes = [c.delete_range(b"", b""), put(0)]
+    writes = [c.delete_all(), put(0)]
     pending = [client.submit(command) for command in writes]
     client.step()
     assert [requests for *_, requests in client.frames()] == [PROBE]
@@ -325,7 +325,7 @@ def test_write_to_all_shards_is_not_repeated_if_the_store_was_sharded_meanwhile(
     client.submit(put(0))
     client.step()
     client.answer_all()
-    request = client.submit(c.delete_range(b"", b""))
+    request = client.submit(c.delete_all())
     learn_slowly(client)
     assert (type(request.error), str(request.error)) == (OutcomeUnknown, BEFORE_SHARDING)
 
@@ -596,10 +596,10 @@ def test_range_is_deleted_in_all_shards(monkeypatch: pytest.MonkeyPatch) -> None
         for key in keys_of(shard, 2, 3 + 4 * shard):
             client.run(operations.put(key, b"v"))
     with pytest.raises(EngineError, match="at most 6 keys"):
-        client.run(operations.delete_range(b"", b""))
+        client.run(operations.delete_all())
     assert client.run(operations.page(b"", b"", flags=c.COUNT_ONLY)).total == 10
     client.run(operations.delete(keys_of(1, 2, 1)[0]))
-    assert client.run(operations.delete_range(b"", b"")) == 9
+    assert client.run(operations.delete_all()) == 9
     assert client.run(operations.page(b"", b"", flags=c.COUNT_ONLY)).total == 0
 
 

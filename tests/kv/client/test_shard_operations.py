@@ -250,7 +250,7 @@ def test_compaction_ends_at_the_revision_of_each_shard() -> None:
 
 def test_partly_deleted_range_is_reported() -> None:
     full, done = (c.TOO_MANY, "range"), (c.OK, 5, 3)
-    command = c.delete_range(b"", b"")
+    command = c.delete_all()
     assert merge(command, [full, full]) == full
     with pytest.raises(OutcomeUnknown, match="Only a part of the range was deleted"):
         merge(command, [done, full])

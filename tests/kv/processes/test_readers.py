@@ -28,7 +28,7 @@ ALL_WRITES = [
     PUT,
     commands.append(b"k", b"!"),
     commands.delete(b"k"),
-    commands.delete_range(b"", b""),
+    commands.delete_all(),
     commands.cas_value(b"k", b"v", b"changed"),
     commands.cas_revision(b"new", 0, b"v"),
     commands.put_version(b"new", b"v", 0),

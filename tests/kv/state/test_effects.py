@@ -230,7 +230,7 @@ def test_leases_of_keys_do_not_count_from_level_4_on(machine: KvStateMachine) ->
         (c.put(b"h", b"v"), {"session": SESSION, "sequence": 2}),  # the kernel's kind of put
         (c.cas_revision(b"h", 2, b"v"), {}),
         (c.delete(b"h"), {}),
-        (c.delete_range(b"", b""), {}),
+        (c.delete_all(), {}),
         (c.txn((), (c.put(b"h", b"v"),)), {}),
         (c.lease_revoke(1), {}),
         (c.delete(b"other"), {"time": 5 * MILLISECOND}),

@@ -49,7 +49,7 @@ def limit(machine, **limits):
 # --- the lease of a put with a ttl ----------------------------------------------------------------
 
 
-@pytest.mark.parametrize("change", [c.delete(b"a"), c.put(b"a", b"v"), c.delete_range(b"", b"")])
+@pytest.mark.parametrize("change", [c.delete(b"a"), c.put(b"a", b"v"), c.delete_all()])
 def test_lease_goes_with_its_key(change):
     machine = new_machine()
     limit(machine, leases=0, history_events=10)
@@ -134,7 +134,7 @@ def test_long_range_is_read_and_deleted_past_its_expired_keys():
     ((_, _, more, total, rows),) = read(machine, c.key_range(b"", b""))
     assert (more, total, rows[0][0], clock.needs_entry) == (False, 1, b"live", False)
     machine.read_clock = None
-    assert apply(machine, c.delete_range(b"", b""))[0][2] == 1
+    assert apply(machine, c.delete_all())[0][2] == 1
 
 
 def test_entries_delete_as_many_expired_keys_as_they_add():
@@ -211,7 +211,7 @@ class Model:
             return c.cas_value(key, expected, value), (c.OK, self.write(key, value))
         end = rng.choice(KEYS[: KEYS.index(key) + 4])
         deleted = [self.keys.pop(name) for name in self.between(key, end)]
-        return c.delete_range(key, end), (c.OK, len(deleted))
+        return (c.DELETE_RANGE, key, end), (c.OK, len(deleted))
 
     def check_reads(self, machine):
         for key in self.rng.sample(KEYS, 5):

@@ -250,7 +250,7 @@ def test_a_range_is_read_in_parts() -> None:
     assert found == sorted(machine.key_table.records)
     answers_ = read(machine, c.key_range(b"", b"", 7000), c.key_range(b"", b"", 7000))
     assert [len(answer[4]) for answer in answers_] == [7000, 3000]
-    assert apply(machine, c.delete_range(b"", b"")) == [(c.TOO_MANY, "range")]
+    assert apply(machine, c.delete_all()) == [(c.TOO_MANY, "range")]
     assert apply(machine, c.delete_range(b"", b"05000")) == [(c.OK, 12_001, 5000)]
     assert read(machine, c.key_range(b"", b"", 0, c.COUNT_ONLY)) == [
         (c.OK, 12_001, False, 7000, ())

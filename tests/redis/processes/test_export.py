@@ -64,7 +64,7 @@ def test_redis_reads_the_same_after_export_and_import(tmp_path):
         ]
         before, file = call_all(client, READS), str(tmp_path / "keys")
         assert engine("kv", "export", file, "--cluster", group.dir).code == 0
-        store.delete_prefix("")
+        store.delete_all()
         assert engine("kv", "import", file, "--cluster", group.dir).out == "imported 7 keys\n"
         assert call_all(client, READS) == before
         assert all(4000 < int(client.call("ttl", key)[1:]) <= 5000 for key in ("set", "string"))

@@ -146,7 +146,7 @@ def theirs(url):
 @pytest.fixture
 def store(servers):
     with Store(servers[0], timeout=WATCHDOG) as made:
-        made.delete_prefix("")
+        made.delete_all()
         yield made
 
 
@@ -170,14 +170,14 @@ def test_keys_go_from_redis_to_the_store_and_back(kv, store, servers, theirs, ur
         assert contents(ours) == expected
         assert kv("export", "commands", "--format", "redis").code == 0
         assert kv("export", "lines").code == 0
-        store.delete_prefix("")
+        store.delete_all()
         assert kv("import", "lines").code == 0
         assert contents(ours) == expected
         assert ours.xreadgroup("g", "b", {"stream": 0}) == theirs.xreadgroup(
             "g", "b", {"stream": 0}
         )
         theirs.flushall()
-        store.delete_prefix("")
+        store.delete_all()
         for _ in range(2):
             pipe("commands", "-s", servers[2])
             pipe("commands", "-h", host, "-p", str(port))
@@ -343,7 +343,7 @@ def test_login_with_tls_shows_no_secret(kv, store, tmp_path, monkeypatch):
                 ran = kv(verb, url)
                 assert (ran.code, "secret" in ran.err) == (2, False)
         assert kv("import", f"rediss://secret1@{place}").out == "imported 2 keys\n"
-        store.delete_prefix("")
+        store.delete_all()
         monkeypatch.setenv("REDISCLI_AUTH", "secret/3")
         ran = kv("import", f"rediss://secret2@{place}")
         assert (ran.code, "left out 'closed'" in ran.err, store.count()) == (6, True, 1)

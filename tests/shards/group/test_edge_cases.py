@@ -127,7 +127,7 @@ def test_range_that_was_only_counted_was_not_deleted() -> None:
     (node,) = store.groups[1].nodes()
     node.pause(1 << 60)
     with pytest.raises(ConnectionFailed):
-        client.run(operations.delete_range(b"", b""), 1)
+        client.run(operations.delete_all(), 1)
 
 
 def test_timeout_does_not_blame_the_client() -> None:

@@ -572,7 +572,7 @@ def test_snapshot_in_progress_survives_growth() -> None:
     state = split_store(store, EnableSharding(0, 1, 4, (), True))
     assert state is not None
     for shard in range(4):
-        run_writes(state, shard, c.delete_range(b"", b""))
+        run_writes(state, shard, c.delete_all())
     assert [*taken, *chunks] == expected
 
 
