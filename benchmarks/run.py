@@ -32,6 +32,7 @@ MODULES = {
     "gateway": "store.gateway",
     "queues": "store.queues",
     "shards": "store.shards",
+    "links": "store.links.benchmark",
     "counter": "store.replicated_counter",
     "log": "store.log",
     "checker": "checker.speed",

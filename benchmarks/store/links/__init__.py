@@ -1,0 +1,1 @@
+"""Benchmark of the store on slow links, between hosts in network namespaces."""
