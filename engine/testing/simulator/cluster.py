@@ -261,15 +261,22 @@ class Cluster:
     # --- connections -----------------------------------------------------------------------------
 
     def send(self, source: Process, link: Link, message: object) -> None:
-        """Send a message to a peer, or back over a link that a peer has dialed."""
+        """Send a message to a peer, or back over a link that a peer has dialed.
+
+        A control connection (`engine.sansio.control`) has its own pipes, but is open only while the
+        main connection is. The listener knows it by the negated number of the dialer.
+        """
+        is_control = link.node > 0 if link.role == PEER else link.node < 0
         if link.role == PEER:
             connection = self._connections.get((source.link.node, link.principal))
             if connection is None:
                 self._dial(source, link.principal)
                 return
             destination, reply_link = connection.listener, source.link
+            if is_control:
+                reply_link = reply_link._replace(node=-reply_link.node)
         else:
-            connection = self._connections.get((link.node, source.name))
+            connection = self._connections.get((abs(link.node), source.name))
             if connection is None or connection.listener is not source:
                 return
             destination, reply_link = connection.dialer, source.peer_link
@@ -278,10 +285,15 @@ class Cluster:
         if (source.name, destination.name) in self.blocked_links:
             self.counters["blocked"] += 1
             return
-        pipe = (source.link.node, destination.link.node)
         # Encode the message, so that a value that the codec does not support fails here too.
+        encoded = encode(message)
         deliver = partial(self._deliver, connection, destination, reply_link)
-        self.network.send(pipe, deliver, encode(message))
+        if self.network.bandwidth.rate:
+            self.counters["sent over a slow link"] += 1
+        pipe = source.link.node, destination.link.node, is_control
+        transmit = partial(self.network.send, pipe, deliver, encoded, faults=self.network.faults)
+        route, stream = (source.name, destination.name), (connection, is_control)
+        self.network.bandwidth.transmit(route, stream, len(encoded[1]), transmit)
 
     def _deliver(
         self, connection: _Connection, receiver: Process, reply_link: Link, sent: tuple[int, bytes]
@@ -311,6 +323,7 @@ class Cluster:
 
     def _break_connection(self, connection: _Connection) -> None:
         connection.open = False
+        self.network.bandwidth.discard((connection, False), (connection, True))
         key = connection.dialer.link.node, connection.listener.name
         del self._connections[key]
         self._dialing.add(key)  # no reconnect before both sides know of the break

@@ -13,6 +13,7 @@ from typing import Any
 
 from engine.record import Record
 from engine.sansio import Nanos
+from engine.testing.simulator.bandwidth import Bandwidth
 from engine.testing.simulator.event_queue import MILLISECOND, EventQueue
 
 LATE_DELAY: Nanos = 400 * MILLISECOND
@@ -29,6 +30,8 @@ class PipeFaults(Record):
     outdated when it arrives."""
     delay: Nanos = MILLISECOND // 10
     """Mean delay; exponentially distributed."""
+    latency: Nanos = 0
+    """Delay of every message, in addition to the random one."""
 
 
 def pipe_faults(plan: Mapping[str, Any]) -> PipeFaults:
@@ -41,12 +44,14 @@ class Network:
 
     def __init__(self, queue: EventQueue, faults: PipeFaults) -> None:
         self.queue, self.faults = queue, faults
+        self.bandwidth = Bandwidth(queue)
         self._arrivals: dict[Hashable, Nanos] = {}
         self._incarnations: dict[Hashable, int] = {}
 
     def heal(self) -> None:
         """Send all further messages without faults."""
         self.faults = PipeFaults()
+        self.bandwidth.limit(0)
 
     def break_pipe(self, pipe: Hashable) -> None:
         """Break the connection: all messages in the pipe are lost."""
@@ -60,17 +65,18 @@ class Network:
         message: Message,
         *,
         once: bool = False,
+        faults: PipeFaults | None = None,
     ) -> None:
         """Put a message into a pipe.
 
         The first message of a new pipe is never dropped. With `once`, a message is neither
-        duplicated nor reordered.
+        duplicated nor reordered. `faults` replaces those of the network.
         """
-        queue, faults = self.queue, self.faults
+        queue, faults = self.queue, faults or self.faults
         if pipe in self._arrivals and queue.chance(faults.loss):
             queue.log("network", "lose", message)
             return
-        arrival = queue.now + queue.exponential_delay(faults.delay)
+        arrival = queue.now + faults.latency + queue.exponential_delay(faults.delay)
         if not once and queue.chance(faults.late):
             arrival += queue.exponential_delay(LATE_DELAY)
         elif once or not queue.chance(faults.reorder):
