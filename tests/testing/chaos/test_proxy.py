@@ -901,3 +901,37 @@ def test_commands_work_from_several_threads(proxy: Proxy, place: RawServer) -> N
         proxy.counts()
         waiting.join(0.001)
     assert found == [("a", "b")]
+
+
+# --- limited bandwidth ---------------------------------------------------------------------------
+
+
+def test_limited_link_keeps_order_and_takes_the_time_of_its_bytes(
+    proxy: Proxy, place: RawServer
+) -> None:
+    near, far = place.connect_pair(proxy.link("a", "b", place.address))
+    proxy.limit("*", "*", 1_000_000)
+    for sender, receiver in ((near, far), (far, near)):
+        texts, began = ["first", "x" * 200_000, "last"], monotonic()
+        sender.send(*texts)
+        assert receiver.receive_until("last") == texts
+        assert monotonic() - began >= 0.2
+
+
+def test_connections_share_a_limited_link_until_the_limit_ends(
+    proxy: Proxy, place: RawServer
+) -> None:
+    address, large = proxy.link("a", "b", place.address), "x" * (15 << 20)
+    (near, far), (near_control, far_control) = (place.connect_pair(address) for _ in range(2))
+    proxy.limit("a", "b", 10_000)
+    near.send(large)
+    eventually(lambda: proxy.total().requests == 1)
+    near_control.send("small")
+    assert far_control.receive_until("small") == ["small"]
+    assert far.read(), "a part of the large message has arrived"
+    assert not far.items
+    near.sock.close()
+    proxy.limit("a", "b", 0)
+    assert far.receive_all() == [large]
+    with pytest.raises(UsageError, match="at least 10000 bytes"):
+        proxy.limit("a", "b", -1)

@@ -45,6 +45,7 @@ POLL_SECONDS = 0.02
 """Longest single wait for an event from the proxy. It is short because another thread may have read
 the event meanwhile."""
 NAME_BYTES_MAX = 80
+BANDWIDTH_MIN = 10_000
 EVENTS_PER_RESPONSE = 200
 
 
@@ -136,6 +137,13 @@ class Proxy(Closeable):
         delay."""
         _check_direction(direction)
         self._send_command("delay", source, destination, direction, _nanos(seconds))
+
+    def limit(self, source: str, destination: str, bytes_per_second: int) -> None:
+        """Limit the bandwidth of each direction of each link; 0 removes the limit. Bytes queue up,
+        and the connections of a link share it equally."""
+        if 0 != bytes_per_second < BANDWIDTH_MIN:
+            raise UsageError(f"A link needs at least {BANDWIDTH_MIN} bytes a second, or 0 for any.")
+        self._send_command("limit", source, destination, bytes_per_second)
 
     def refuse(self, source: str, destination: str) -> None:
         """Reset the existing connections, and close new ones at once."""

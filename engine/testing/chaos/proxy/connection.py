@@ -75,6 +75,22 @@ class Endpoint:
                     break
                 sent -= len(out.popleft())
 
+    def write(self, limit: int) -> int:
+        """Write at most `limit` bytes, and return their number."""
+        out, before = self.out_buffers, self.queued_bytes
+        self.out_buffers = part = deque[bytes | memoryview]()
+        while out and limit:
+            data = memoryview(out.popleft())
+            if len(data) > limit:
+                out.appendleft(data[limit:])
+            part.append(data[:limit])
+            limit -= len(part[-1])
+        self.flush()
+        if self.queued_bytes:  # otherwise all is written or discarded
+            out.extendleft(reversed(part))
+            self.out_buffers = out
+        return before - self.queued_bytes
+
     def discard(self) -> None:
         self.out_buffers.clear()
         self.queued_bytes = 0
@@ -174,8 +190,15 @@ class ProxiedConnection:
                 self.held_setup[direction].clear()
 
     def flush(self) -> None:
-        for endpoint in self.endpoints:
-            endpoint.flush()
+        """Write the queued data, except in directions whose bandwidth is limited."""
+        for direction, endpoint in enumerate(self.endpoints):
+            if not self.link.directions[1 - direction].bandwidth:
+                endpoint.flush()
+
+    def backlog(self, direction: int) -> int:
+        """Return the number of bytes that wait for the receiver in this direction."""
+        is_open = self.state is ConnectionState.OPEN
+        return self.endpoints[1 - direction].queued_bytes if is_open else 0
 
     def can_close(self) -> bool:
         """Return whether the proxy should close both sockets now: an end has closed and its
@@ -203,7 +226,8 @@ class ProxiedConnection:
         for direction, endpoint in enumerate(self.endpoints):
             waiting = self._delayed_bytes[direction] + self.endpoints[1 - direction].queued_bytes
             events = select.POLLIN if waiting < BUFFERED_BYTES_MAX else 0
-            events |= select.POLLOUT if endpoint.out_buffers else 0
+            if endpoint.out_buffers and not self.link.directions[1 - direction].bandwidth:
+                events |= select.POLLOUT
             events_by_endpoint.append(0 if endpoint.closed else events)
         return events_by_endpoint
 

@@ -93,6 +93,10 @@ class Direction:
         self.rng = rng
         self.is_cut = False
         self.delay: Nanos = 0
+        self.bandwidth = 0
+        """Bytes per second that the connections of the link share, or 0 for no limit."""
+        self.paced_at: Nanos | None = None
+        """Time up to which the bandwidth is used up, while bytes wait for it."""
         self.received = self.received_bytes = 0
         self.delivered = self.delivered_bytes = 0
         self.lost = self.duplicated = 0
@@ -206,6 +210,9 @@ class Link:
         elif name == "delay":
             for direction in DIRECTIONS[arguments[0]]:
                 self.directions[direction].delay = arguments[1]
+        elif name == "limit":
+            for state in self.directions:
+                state.bandwidth = arguments[0]
         else:
             self.refuses_connections = name == "refuse"
 
@@ -216,7 +223,7 @@ class Link:
         return Counts._make((*requests, *replies, self.replies_dropped))
 
 
-RULES = ("message_faults", "cut", "heal", "delay", "refuse", "accept")
+RULES = ("message_faults", "cut", "heal", "delay", "limit", "refuse", "accept")
 
 
 class Links:

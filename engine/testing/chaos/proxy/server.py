@@ -64,6 +64,8 @@ REFUSAL_DELAY: Nanos = SECOND // 50
 Clients of a dead server would otherwise reconnect 250 times a second each, because ZeroMQ slows
 down only if no connection is accepted.
 """
+PACE_INTERVAL: Nanos = SECOND // 500
+"""Interval between two writes to a link whose bandwidth is limited."""
 WINDOW_POLL_SECONDS = 0.05
 """Interval at which the proxy checks whether a lasting fault of clients, such as an outage, has
 ended."""
@@ -245,8 +247,26 @@ class ProxyServer:
         connection.flush()
         if connection.can_close():
             self._close(connection)
-        else:
-            self._update_epoll(connection)
+            return
+        self._update_epoll(connection)
+        for direction, state in enumerate(connection.link.directions):
+            if state.bandwidth and state.paced_at is None and connection.backlog(direction):
+                state.paced_at = monotonic_ns()
+                self._schedule(PACE_INTERVAL, self._pace, connection.link, direction)
+
+    def _pace(self, link: Link, direction: int) -> None:
+        """Write the bytes that a limited direction has carried since the last call. Its
+        connections get equal shares, as with TCP, and what one does not need goes to the others."""
+        state, now = link.directions[direction], monotonic_ns()
+        assert state.paced_at is not None
+        budget = state.bandwidth * (now - state.paced_at) // SECOND
+        waiting = [one for one in self._link_connections[link.number] if one.backlog(direction)]
+        waiting.sort(key=lambda connection: connection.backlog(direction))
+        state.paced_at = None
+        for position, connection in enumerate(waiting):
+            share = -(-budget // (len(waiting) - position))
+            budget -= connection.endpoints[1 - direction].write(share)
+            self._flush_or_close(connection)
 
     def _update_epoll(self, connection: ProxiedConnection) -> None:
         for endpoint, events in zip(connection.endpoints, connection.wanted_events(), strict=False):
