@@ -92,6 +92,16 @@ def peer(address: str) -> Link:
     return Link(PEER, 0, 0, address)
 
 
+def control(address: str) -> Link:
+    """Return the link of the *control connection* to the server at this address: a second
+    connection, for small messages that must not wait behind large ones.
+
+    Replies arrive as from `peer(address)`, and no `LinkChanged` reports this connection. If it is
+    not open, the latest message is sent once it is.
+    """
+    return Link(PEER, 1, 0, address)
+
+
 # --- events --------------------------------------------------------------------------------------
 
 

@@ -42,6 +42,14 @@ class AdaptiveTimeout:
         if late > 0 and late >= self._decayed_max_delay(now):
             self._max_delay, self._max_delay_at = late, now
 
+    def record_overtaking(self, since: Nanos, now: Nanos) -> Nanos:
+        """Record a heartbeat or its reply on the control connection. If nothing has come over the
+        main connection since an earlier one, at `since`, that time is a delay. Pass 0 otherwise.
+        Return the `since` for the next call."""
+        if since:
+            self.record_silence(now - since + self._timeouts.heartbeat, now)
+        return since or now
+
     def extend(self, timeout: Nanos, now: Nanos, sync_time: Nanos) -> Nanos:
         """Return the election timeout `timeout`, lengthened if this member has recently seen
         delays. The extension depends on the largest measured message delay or on `sync_time`, the

@@ -56,6 +56,8 @@ class Follower(Role):
         self.leader_commit: int | None = None
         """Greatest commit index in the leader's messages, which shows how far this member lags."""
         self.leader_busy_at: Nanos = 0
+        self._overtaken_at: Nanos = 0
+        """Time since which only the control connection has brought messages of the leader, or 0."""
         self._active_at: Nanos = raft.now
         self._idle_reply: Send | None = None
         """Message that ends the leader's long pause between heartbeats: a copy of this follower's
@@ -64,12 +66,18 @@ class Follower(Role):
 
     def receive(self, link: Link, message: Message) -> None:
         if type(message) is AppendEntries:
+            if message.previous or message.round or not message.commit:
+                self._overtaken_at = 0
+            else:
+                timeout = self.raft.adaptive_timeout
+                self._overtaken_at = timeout.record_overtaking(self._overtaken_at, self.raft.now)
             self._on_leader_message(message.sender)
             if not message.commit and self.leader_commit:
                 self.leader_busy_at = self.raft.now
             self.leader_commit = max(self.leader_commit or 0, message.commit)
             self._handle_append(link, message)
         elif type(message) is InstallSnapshot:
+            self._overtaken_at = 0
             self._on_leader_message(message.sender)
             self.raft.snapshots.handle_chunk(link, message)
         elif type(message) is TimeoutNow and self.raft.promotable():

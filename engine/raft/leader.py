@@ -7,6 +7,11 @@ is on its own disk. It steps down if it has had no contact with a quorum for an 
 
 Reads are confirmed in rounds (ReadIndex, thesis 6.4): all reads since the last round wait for one
 round of messages that *begins* after them, and only one round is in progress at a time.
+
+Entries are repeated only after a follower has rejected a later message. On a slow link, heartbeats
+wait behind large entries and chunks. So while data is unacknowledged, the follower also gets
+heartbeats over the control connection (`engine.sansio.control`), which only show that both are
+alive.
 """
 
 from __future__ import annotations
@@ -38,7 +43,7 @@ from engine.raft.messages import (
 from engine.raft.progress import PROBE, SNAPSHOT, STREAM, Progress
 from engine.raft.read_index import ReadIndexQueue
 from engine.raft.role import Role
-from engine.sansio import NEVER, Link, Nanos, Send
+from engine.sansio import NEVER, Link, Nanos, Send, control
 from engine.storage.entries import COMMAND, CONFIG, NOOP, Entry
 
 if TYPE_CHECKING:
@@ -47,6 +52,9 @@ if TYPE_CHECKING:
 COMMIT_NOTICE_DIVISOR = 8
 """Divisor of the heartbeat interval for announcing a new commit index. If the leader has no entries
 to send along with that index, it sends a heartbeat after this shorter interval."""
+PROBE_BYTES_MAX = 1 << 10
+"""Size up to which entries go along with a probe, which saves a round trip if the logs agree. An
+unanswered probe is repeated with each heartbeat, so it has to be small."""
 
 
 class Leader(Role):
@@ -258,18 +266,21 @@ class Leader(Role):
             self._on_append_reply(progress, message)
         elif type(message) is SnapshotReply:
             progress.last_response_at = self.raft.now
-            ours = progress.state == SNAPSHOT and message.last == progress.snapshot
-            # Ignore repeated requests: the chunk was sent already, or will be sent again after the
-            # retry interval. Otherwise duplicated messages would multiply the chunks.
-            if ours and message.offset != progress.offset:
-                progress.offset, progress.paused = message.offset, False
+            if progress.transfer is not None and message.last == progress.transfer.last:
+                progress.transfer.on_reply(message.offset, progress.read_round_acked)
 
     def _on_append_reply(self, progress: Progress, reply: AppendReply) -> None:
         raft, now = self.raft, self.raft.now
         if (silence := progress.silence(now)) > raft.heartbeat:
             # Time before the follower connected is no delay: it may have been down.
             raft.adaptive_timeout.record_silence(min(silence, now - progress.connected_at), now)
-        progress.last_response_at, progress.quiet_until, progress.chunk_retries = now, now, 0
+        progress.last_response_at = progress.quiet_until = now
+        if reply.previous or reply.round:
+            progress.overtaken_at = 0
+        else:
+            progress.overtaken_at = raft.adaptive_timeout.record_overtaking(
+                progress.overtaken_at, now
+            )
         if reply.hint == IDLE and reply.accepted and reply.match == raft.log.last:
             self._rest(progress)
         if progress.read_round_acked < reply.round <= progress.read_round_sent:
@@ -296,8 +307,8 @@ class Leader(Role):
             return
         agreed = reply.previous >= progress.next - 1
         progress.advance_match(reply.match, self.raft.now)
-        if progress.state == SNAPSHOT:
-            if progress.match < progress.snapshot:
+        if progress.transfer is not None:
+            if progress.match < progress.transfer.last:
                 return
             progress.probe(progress.match + 1)
         if agreed:
@@ -328,6 +339,8 @@ class Leader(Role):
             progress = self.progress[member]
             progress.last_sent_at -= self.raft.heartbeat
             progress.connected_at = self.raft.now
+            if progress.transfer is not None:
+                progress.transfer.rewind()
             progress.quiet_until = min(progress.quiet_until, self.raft.now)
 
     # --- commit ----------------------------------------------------------------------------------
@@ -449,25 +462,33 @@ class Leader(Role):
                 due_at = now + heartbeat
             if due_at < wake_at:
                 wake_at = due_at
+            if progress.in_flight or progress.transfer is not None:
+                wake_at = min(wake_at, self._show_liveness(member, progress))
         return wake_at
 
-    def _catch_up(self, member: int, progress: Progress) -> Nanos:
-        """Send the next message to a follower that lags behind, if one is due. That is a probe (an
-        `AppendEntries` that looks for the point where the two logs diverge), or a snapshot chunk if
-        the entries that the follower needs are compacted. Return the time at which to resend an
-        unanswered chunk; `NEVER` while probing."""
+    def _show_liveness(self, member: int, progress: Progress) -> Nanos:
+        """Send a heartbeat over the control connection, once data has been unacknowledged for a
+        heartbeat interval. Return the time of the next one."""
         raft = self.raft
-        heartbeat = raft.heartbeat
-        if progress.state != SNAPSHOT and progress.next <= raft.log.base:
-            progress.begin_snapshot(raft.snapshots.retained[0].last)
-        if progress.state == PROBE:
-            if not progress.paused or raft.now - progress.last_sent_at >= heartbeat:
-                self._send_entries(member, progress)
-                progress.paused = True
-            return NEVER
-        if not progress.paused or raft.now >= progress.chunk_retry_at(heartbeat):
-            self._send_snapshot_chunk(member, progress)
-        return progress.chunk_retry_at(heartbeat)
+        since = progress.in_flight[0][1] if progress.in_flight else 0
+        if raft.now < (due_at := max(since, progress.control_sent_at) + raft.heartbeat):
+            return due_at
+        progress.control_sent_at = raft.now
+        heartbeat = AppendEntries(raft.term, raft.node_id, member, 0, 0, raft.commit_index, 0, ())
+        raft.send_now(control(raft.membership.links[member].principal), heartbeat)
+        return raft.now + raft.heartbeat
+
+    def _catch_up(self, member: int, progress: Progress) -> Nanos:
+        """Send a follower that lags behind what is due: a probe (an `AppendEntries` that looks for
+        the point where the two logs diverge), or snapshot chunks if the entries that it needs are
+        compacted. Return when to call this again, apart from the time of the next heartbeat."""
+        raft = self.raft
+        if progress.state == SNAPSHOT or progress.next <= raft.log.base:
+            return self._send_snapshot(member, progress)
+        if not progress.paused or raft.now - progress.last_sent_at >= raft.heartbeat:
+            self._send_entries(member, progress)
+            progress.paused = True
+        return NEVER
 
     def _stream(self, member: int, progress: Progress) -> None:
         """Send a follower the entries that it has not been sent yet. Stop early if too many
@@ -493,6 +514,8 @@ class Leader(Role):
             last = raft.log.last_without_body(progress.next)
         else:
             last = raft.log.batch_end(progress.next, raft.config.entries_max, raft.config.bytes_max)
+        if progress.state == PROBE and raft.log.size_between(previous, last) > PROBE_BYTES_MAX:
+            last = previous
         self._send_append(member, progress, previous, last)
         if progress.state == STREAM:
             progress.in_flight.append((last, raft.now))
@@ -522,18 +545,27 @@ class Leader(Role):
 
     # --- snapshots -------------------------------------------------------------------------------
 
-    def _send_snapshot_chunk(self, member: int, progress: Progress) -> None:
-        raft, link = self.raft, self.raft.link(member)
-        snapshot = raft.snapshots.find(progress.snapshot)
-        if snapshot is None:  # it was replaced by a newer one
+    def _send_snapshot(self, member: int, progress: Progress) -> Nanos:
+        """Send the chunks that are due, and return when to call this again."""
+        raft, transfer = self.raft, progress.transfer
+        snapshot = None if transfer is None else raft.snapshots.find(transfer.last)
+        if transfer is None or snapshot is None:  # a newer snapshot may have replaced it
             snapshot = raft.snapshots.retained[0]
-            progress.begin_snapshot(snapshot.last)
+            transfer = progress.begin_snapshot(snapshot.last, snapshot.size)
         last, term, _, size = snapshot
-        offset = min(progress.offset, size)
-        message = InstallSnapshot(raft.term, raft.node_id, member, last, term, size, offset, b"")
-        assert link is not None
-        raft.send_now(link, WithChunk(message, min(raft.config.chunk_bytes, size - offset)))
-        progress.on_chunk_sent(raft.now)
+
+        def send(length: int) -> None:
+            offset = transfer.sent
+            chunk = InstallSnapshot(raft.term, raft.node_id, member, last, term, size, offset, b"")
+            raft.send_now(raft.membership.links[member], WithChunk(chunk, length))
+
+        while transfer.may_send(raft.config.chunk_bytes):
+            send(length := min(raft.config.chunk_bytes, size - transfer.sent))
+            transfer.on_chunk_sent(length, self.reads.next_round())
+            progress.last_sent_at = raft.now
+        if transfer.must_ask(progress.read_round_acked, raft.now, raft.heartbeat):
+            send(0)
+        return transfer.ask_at
 
     # --- time ------------------------------------------------------------------------------------
 

@@ -112,6 +112,10 @@ class LogView:
         """Return the total size of the entries after this index."""
         return sum(self.sizes[index - self.base :] if index > self.base else self.sizes)
 
+    def size_between(self, after: int, last: int) -> int:
+        """Return the total size of the entries from index `after` + 1 to `last`."""
+        return sum(self.sizes[after - self.base : last - self.base])
+
     def check(self) -> None:
         """Assert the invariants."""
         terms = self.terms

@@ -13,12 +13,10 @@ from __future__ import annotations
 
 from collections import deque
 
+from engine.raft.snapshot_transfer import SnapshotTransfer
 from engine.sansio import Nanos
 
 PROBE, STREAM, SNAPSHOT = "probe", "stream", "snapshot"
-CHUNK_BACKOFF_MAX = 4
-"""Maximal number of doublings of the retry interval for a snapshot chunk: from 1 to 16
-heartbeats."""
 
 
 class Progress:
@@ -53,19 +51,18 @@ class Progress:
         self.deferred_until: Nanos = 0
         """Time at which deferred entries are sent; 0 if none are deferred."""
         self.paused = False
-        """True while the follower has not answered a probe of its log or a snapshot chunk."""
-        self.chunk_sent_at: Nanos = self.last_sent_at
-        """Time when a snapshot chunk was last sent."""
-        self.chunk_retries = 0
-        """Number of retries of the current chunk; any response resets it to 0."""
+        """True while the follower has not answered a probe of its log."""
+        self.control_sent_at: Nanos = 0
+        """Time when a heartbeat was last sent over the control connection."""
+        self.overtaken_at: Nanos = 0
+        """Time since which only the control connection has brought replies; 0 if the latest reply
+        came over the main one."""
         self.in_flight: deque[tuple[int, Nanos]] = deque()
         """Messages with entries in flight: (last index, time sent)."""
         self.round_trip: Nanos = 0
         """Smoothed round-trip time, including the follower's disk sync."""
-        self.snapshot = 0
-        """Last index of the snapshot that is being sent. `offset` is the position of its next
-        chunk."""
-        self.offset = 0
+        self.transfer: SnapshotTransfer | None = None
+        """Transfer of a snapshot, in the state `SNAPSHOT`."""
         self.disk_full = False
         """True if the follower's last reply has reported a full disk. Its replies to later
         heartbeats show when it has space again."""
@@ -94,30 +91,19 @@ class Progress:
     def probe(self, first: int) -> None:
         """Return to the probe state, in which the leader searches for the point where the logs
         diverge. The next probe starts at index `first`, or after `match` if that is later."""
-        self.state = PROBE
+        self.state, self.transfer = PROBE, None
         self.next = max(self.match + 1, first)
         self.paused = False
         self.deferred_until = 0
         self.in_flight.clear()
 
-    def begin_snapshot(self, last: int) -> None:
+    def begin_snapshot(self, last: int, size: int) -> SnapshotTransfer:
         """Start to send the snapshot that ends at index `last`, because the next entry that the
         follower needs has been compacted away."""
-        self.state, self.snapshot, self.offset = SNAPSHOT, last, 0
-        self.paused = False
+        self.state, self.transfer = SNAPSHOT, SnapshotTransfer(last, size)
         self.deferred_until = 0
         self.in_flight.clear()
-
-    def on_chunk_sent(self, now: Nanos) -> None:
-        """Record that a snapshot chunk was sent, possibly again."""
-        self.chunk_retries = self.chunk_retries + 1 if self.paused else 0
-        self.paused, self.last_sent_at, self.chunk_sent_at = True, now, now
-
-    def chunk_retry_at(self, heartbeat: Nanos) -> Nanos:
-        """Return the time at which an unanswered snapshot chunk is sent again. Heartbeats do not
-        postpone it. The interval doubles while no response arrives, so that copies do not pile up
-        on a slow connection."""
-        return self.chunk_sent_at + (heartbeat << min(self.chunk_retries, CHUNK_BACKOFF_MAX))
+        return self.transfer
 
     def inflight_limit(self, sync_time: Nanos, limit: int) -> int:
         """Return how many messages with entries may be in flight to the follower, between 1 and

@@ -27,6 +27,8 @@ class ReadIndexQueue:
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
         self.round = 0
+        self._awaited_round = 0
+        """Round that began after the unconfirmed reads."""
         self.has_pending = False
         """True if any reads are waiting for confirmation."""
         self.ask_all_at: Nanos = NEVER
@@ -51,7 +53,7 @@ class ReadIndexQueue:
                 self._ask_all()
         # The commit index is unknown until an entry of the leader's own term is committed.
         elif self._waiting and raft.commit_index >= leader.term_start_index:
-            self.round += 1
+            self._awaited_round = self.next_round()
             self._unconfirmed, self._waiting = self._waiting, []
             self._index = raft.commit_index
             first_quorum = leader.deferred.first_quorum
@@ -64,10 +66,15 @@ class ReadIndexQueue:
             else:
                 self._ask_all()
 
+    def next_round(self) -> int:
+        """Number the following messages as a new round, and return that number."""
+        self.round += 1
+        return self.round
+
     def force_round(self) -> int:
         """Start a round of heartbeats to all followers even if no reads are waiting, and return its
         number. A membership change uses this to find out which voters respond."""
-        self.round += 1
+        self.next_round()
         self._ask_all()
         return self.round
 
@@ -97,7 +104,7 @@ class ReadIndexQueue:
         progress = self._leader.progress.get(member)
         if progress is None:
             return member == self._leader.raft.node_id
-        return progress.read_round_acked >= self.round
+        return progress.read_round_acked >= self._awaited_round
 
     def refuse_all(self, reason: str) -> None:
         """Refuse all waiting reads."""

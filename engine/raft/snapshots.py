@@ -8,6 +8,7 @@ acknowledged (Raft, 7).
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -20,6 +21,7 @@ from engine.raft.messages import (
     SnapshotSaved,
     StoreChunk,
 )
+from engine.raft.snapshot_transfer import CHUNKS_IN_FLIGHT
 from engine.record import Record
 from engine.sansio import JobFinished, Link
 
@@ -38,8 +40,7 @@ class SnapshotMetadata(Record):
 
 class SnapshotTracker:
     """Tracks a member's snapshots on disk, newest first in `retained`, and receives those that the
-    leader sends. A chunk that arrives while another is being stored is dropped, and the leader
-    sends it again."""
+    leader sends (`engine.raft.snapshot_transfer`)."""
 
     def __init__(self, raft: Raft, retained: Sequence[SnapshotMetadata]) -> None:
         self.raft = raft
@@ -47,6 +48,9 @@ class SnapshotTracker:
         self._job, self._is_finishing = 0, False
         self._received: tuple[Link, InstallSnapshot] | None = None
         """Snapshot chunk that is being stored, with the connection on which it arrived."""
+        self._waiting: deque[tuple[Link, InstallSnapshot]] = deque(maxlen=CHUNKS_IN_FLIGHT)
+        self._stored = 0
+        """Number of bytes that this member has of the snapshot in `_received`."""
         if self.retained:
             if self.retained[0].term > raft.term:
                 # The member crashed after it had synced the snapshot, but before it had synced the
@@ -109,11 +113,27 @@ class SnapshotTracker:
             self._received = link, request
             *_, last, term, size, offset, data = request
             self._job = raft.start_job(StoreChunk(last, term, size, offset, data))
+        elif request.data and not self._is_finishing:
+            self._waiting.append((link, request))
+
+    def download_progress(self) -> tuple[int, int] | None:
+        """Return how many bytes of the leader's snapshot have arrived, and its size; None if this
+        member is not receiving one."""
+        if self._received is None or self._is_stale(chunk := self._received[1]):
+            return None
+        return min(self._stored, chunk.size), chunk.size
 
     def is_storing_chunk(self, job: int) -> bool:
         """Return whether the background job numbered `job` writes a received snapshot chunk to
         disk. Such a job fails only on a full disk."""
         return job == self._job and not self._is_finishing
+
+    def has_written(self, event: JobFinished) -> bool:
+        """Return whether a job for which `is_storing_chunk` is true has written any data. It has
+        not if its chunk was empty or out of order."""
+        assert self._received is not None
+        *_, offset, data = self._received[1]
+        return bool(data) and event.result == offset + len(data)
 
     def _is_stale(self, request: InstallSnapshot) -> bool:
         """Return whether this member has already committed all entries that the leader's snapshot
@@ -137,7 +157,7 @@ class SnapshotTracker:
         (link, chunk), raft = self._received, self.raft
         is_finishing, self._is_finishing = self._is_finishing, False
         if event.error:
-            if is_finishing:  # else the disk is full: the leader repeats the chunk after a pause
+            if is_finishing:  # else the disk is full, and the leader will notice the loss
                 self._request_chunk(link, chunk, 0)  # the file was deleted: start again
         elif isinstance(event.result, SnapshotMetadata):
             if not self._is_stale(chunk):
@@ -147,13 +167,18 @@ class SnapshotTracker:
                     raft.send_after_sync(link, self._match_reply(chunk, chunk.last, lost=False))
         elif event.result == chunk.size:
             self._job = raft.start_job(FinishSnapshot(chunk.last, chunk.last_term, chunk.size))
-            self._is_finishing = True
+            self._is_finishing, self._stored = True, chunk.size
+            self._waiting.clear()
         else:
             assert isinstance(event.result, int), event
             self._request_chunk(link, chunk, event.result)
+        while self._waiting and not self._job:
+            link, chunk = self._waiting.popleft()
+            if chunk.term == raft.term:
+                self.handle_chunk(link, chunk)
 
     def _request_chunk(self, link: Link, request: InstallSnapshot, offset: int) -> None:
-        raft = self.raft
+        raft, self._stored = self.raft, offset
         if raft.term == request.term:
             raft.send_when_state_is_synced(
                 link, SnapshotReply(raft.term, raft.node_id, request.sender, request.last, offset)

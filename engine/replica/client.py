@@ -60,6 +60,13 @@ class LeaderCache:
         self.addresses: dict[int, str] = {}
         self.number = 0
         self.unanswered_since: dict[str, Nanos] = {}
+        self.confirmed = ""
+        """Server that has last answered a request which only a leader can answer."""
+        self.unreachable: set[str] = set()
+        """Servers that are connected, but from which not even small messages arrive."""
+        self.forwards_until: Nanos = 0
+        """Time until which the server `confirmed` is a follower that forwards the requests; 0 if it
+        is the leader."""
 
     @property
     def server(self) -> str:
@@ -78,6 +85,18 @@ class LeaderCache:
             while self.server not in self.connected:
                 self.switch_to(0)  # continue in order, so that each server gets a turn
         return self.server
+
+    def may_reach(self, member: int) -> bool:
+        """Return whether a working connection may lead to `member`. That is also the case while a
+        connected server has not named its ID yet."""
+        working = self.connected.intersection(self.servers) - self.unreachable
+        if member in self.addresses:
+            return self.addresses[member] in working
+        return not working.issubset(self.addresses.values())
+
+    def forget_leader(self) -> None:
+        """Treat no server as `confirmed`, and stop asking a follower to forward requests."""
+        self.confirmed, self.forwards_until = "", 0
 
     def switch_to(self, member: int) -> bool:
         """Make `member` the server to try next, and return True. If its address is unknown, move on

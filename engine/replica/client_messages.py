@@ -5,7 +5,7 @@ The client chooses the `number` of a request, and the reply repeats it.
 
 # No `annotations` import: the codec reads the annotations as types.
 from engine.record import Record
-from engine.wire.codec import register_message
+from engine.wire.codec import AnyMessage, register_message
 
 SUBMIT, SUBMITTED = 144, 145
 CLIENT_ROLES = ("client", "admin")
@@ -63,6 +63,36 @@ class Count(Record):
     number: int
     commands: int
     digest: int
+
+
+@register_message(208)
+class Forward(Record):
+    """A request for the leader, which a follower passes on instead of rejecting it. See
+    `engine.replica.forwarding`."""
+
+    request: AnyMessage
+
+
+@register_message(142)
+class ForwardedRequest(Record):
+    """Request that the follower `sender` passes to its leader, for the connection that it numbers
+    `client`. `key_role` is the role of that client's key if it limits its rights, and else ""."""
+
+    sender: int
+    client: int
+    key_role: str
+    key_name: str
+    request: AnyMessage
+
+
+@register_message(143)
+class ForwardedReply(Record):
+    """Encoded reply to a `ForwardedRequest`."""
+
+    sender: int
+    client: int
+    kind: int
+    body: bytes
 
 
 # --- administrators ------------------------------------------------------------------------------

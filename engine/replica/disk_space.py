@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from engine.raft.messages import DiskSpace, Propose, RaftEvent
-from engine.raft.progress import CHUNK_BACKOFF_MAX
+from engine.raft.snapshot_transfer import CHUNK_BACKOFF_MAX
 from engine.record import Record
 from engine.sansio import SECOND, Environment, Nanos
 from engine.storage.log_format import HEAD_BYTES, STATE_BYTES

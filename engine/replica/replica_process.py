@@ -269,7 +269,11 @@ class ReplicaProcess(ReplicaServer):
     def _figures(self) -> dict[str, int]:
         usage, taker = own_usage(), self.taker
         snapshot_bytes = max(0, self.request_handler.next_snapshot_bytes() - taker.unfinished_bytes)
+        download = self.raft.snapshots.download_progress() or ()
         return {
+            **dict(
+                zip(("snapshot_received_bytes", "snapshot_total_bytes"), download, strict=False)
+            ),
             **usage,
             **descriptor_figures(usage),
             **connection_figures(self.sockets.listeners),

@@ -43,7 +43,7 @@ RIGHTS = (
         (READER, CLIENT, ADMIN),
         # Each operation in a transaction needs its own right.
         operations=("get", "range", "members", "lease get", "leases", "limits", "info", "txn"),
-        messages=("ClientRequest", "ClientRequests"),
+        messages=("ClientRequest", "ClientRequests", "Forward"),
     ),
     Right(
         "watch, and find replicas and shards",
@@ -86,7 +86,8 @@ RIGHTS = (
             "SnapshotReply", "TimeoutNow", "FindMember", "MemberFound", "GroupReplaced",
             "AnnounceMember", "GetStartState", "ReserveLevel", "LevelSupport", "MemoryReport",
             "StateDigest", "ClientEndpoint", "CommandTrail", "GetClassDigest", "ClassDigest",
-            "GetClassState", "ClassState", "DiskReport", "OpenReserve",
+            "GetClassState", "ClassState", "DiskReport", "OpenReserve", "ForwardedRequest",
+            "ForwardedReply",
         ),
     ),
     Right(

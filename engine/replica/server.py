@@ -170,7 +170,7 @@ class RaftServer(Server):
             elif type(event) is JobFinished and self.raft.snapshots.is_storing_chunk(event.job):
                 if event.error:
                     self.space.on_chunk_refused(self.raft.heartbeat)
-                else:
+                elif self.raft.snapshots.has_written(event):
                     self.space.on_chunk_stored()
             passed.append(event)
         space = self.space
@@ -224,7 +224,7 @@ class RaftServer(Server):
                 send = Send(link, AppendEntries(*request[:-1], entries))
             elif type(message) is WithChunk:
                 chunk, size = message
-                data = self.read_snapshot_chunk(chunk.last, chunk.offset, size)
+                data = self.read_snapshot_chunk(chunk.last, chunk.offset, size) if size else b""
                 send = Send(link, chunk._replace(data=data))
             attached.append(send)
         return attached

@@ -17,7 +17,7 @@ from engine.kernels.zmq_frames import FrameSocket, HeartbeatThread
 from engine.runtime.background_thread import BackgroundThread
 from engine.runtime.environment import ClientListener, SocketEnvironment
 from engine.runtime.histogram import DurationHistogram
-from engine.sansio import SECOND, Event, Job, Nanos, Send, Synced, Write
+from engine.sansio import SECOND, Event, Job, Nanos, Send, Synced, Write, peer
 from engine.storage.filesystem import LocalDirectory
 from engine.storage.wal import WriteAheadLog
 
@@ -131,9 +131,9 @@ class DurableEnvironment(SocketEnvironment):
         The thread sends nothing while the loop is blocked or stopped, or once the computation has
         lasted `WORK_TIME_MAX`.
         """
-        messages = {send.link.principal: send.message for send in sends}
-        for address, dialer in self._peers.items():
-            dialer.set_heartbeat(self._heartbeats, messages.get(address))
+        messages = dict(sends)
+        for link, dialer in self._peers.items():
+            dialer.set_heartbeat(self._heartbeats, messages.get(link))
 
     def _start_sync(self) -> None:
         self._sync_started = True
@@ -158,7 +158,7 @@ class DurableEnvironment(SocketEnvironment):
 
     def is_connected(self, address: str) -> bool:
         """Return whether the peer at this address has accepted a connection that is still open."""
-        dialer = self._peers.get(address)
+        dialer = self._peers.get(peer(address))
         return dialer is not None and dialer.link is not None
 
     def start(self, job: Job) -> None:

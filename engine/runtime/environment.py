@@ -17,9 +17,21 @@ import zmq
 
 from engine.errors import EngineError
 from engine.kernels.zmq_frames import FrameSocket, Poller
-from engine.sansio import PEER, SECOND, Event, Job, Link, LinkChanged, Nanos, Send, Write
+from engine.sansio import (
+    PEER,
+    SECOND,
+    Event,
+    Job,
+    Link,
+    LinkChanged,
+    Nanos,
+    Send,
+    Write,
+    control,
+    peer,
+)
 from engine.wire.listener import Listener
-from engine.wire.reconnecting_dialer import ReconnectingDialer
+from engine.wire.reconnecting_dialer import ControlDialer, ReconnectingDialer
 
 WAIT_MS_MAX = 200
 """Longest time for one poll of the sockets, so that a termination signal is noticed soon."""
@@ -93,8 +105,8 @@ class SocketEnvironment:
         self._identity["listed_keys"] = listed_keys
         self._via = dict(via or {})
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-        self._peers: dict[str, ReconnectingDialer] = {}
-        self._last_used: dict[str, Nanos] = {}
+        self._peers: dict[Link, ReconnectingDialer] = {}
+        self._last_used: dict[Link, Nanos] = {}
         self._always_connected: frozenset[str] = frozenset()
         self._events: list[Event] = []
         self._poller = Poller(spin)
@@ -126,13 +138,15 @@ class SocketEnvironment:
         for listener in self.listeners:
             if _has_input(listener.pollables(), ready) or listener.needs_polling:
                 events += listener.poll(frames, size)
-        for address, dialer in self._peers.items():
+        for link, dialer in self._peers.items():
             if self.needs_poll(dialer):
                 events += dialer.poll(frames)
+                if type(dialer) is ControlDialer:
+                    continue
                 if dialer.last_error is not None:
-                    self.connection_errors[address] = dialer.last_error
+                    self.connection_errors[link.principal] = dialer.last_error
                 elif self.connection_errors:
-                    self.connection_errors.pop(address, None)
+                    self.connection_errors.pop(link.principal, None)
         return events
 
     def needs_poll(self, dialer: ReconnectingDialer) -> bool:
@@ -155,7 +169,7 @@ class SocketEnvironment:
             link = send.link
             if link.role != PEER:
                 self._role_listeners[link.role].send(link, send.message)
-            elif (dialer := self._dialer_of(link.principal)) is not None:
+            elif (dialer := self._dialer_of(link)) is not None:
                 dialer.send(send.message)
 
     def send_encoded(self, kind: int, messages: list[tuple[Link, bytes]]) -> None:
@@ -241,40 +255,49 @@ class SocketEnvironment:
     # --- peers -----------------------------------------------------------------------------------
 
     def keep_connected(self, addresses: Iterable[str]) -> None:
-        """Stay connected to these peers even without messages, to notice when they disconnect."""
+        """Stay connected to these peers even without messages, to notice when they disconnect.
+        Their control connections stay open too, since opening one takes several round trips."""
         self._always_connected = frozenset(addresses)
         for address in sorted(self._always_connected):
-            self._dialer_of(address)
+            self._dialer_of(peer(address))
+            self._dialer_of(control(address))
 
-    def _dialer_of(self, address: str) -> ReconnectingDialer | None:
-        self._last_used[address] = monotonic_ns()
-        if address not in self._peers:
+    def _dialer_of(self, link: Link) -> ReconnectingDialer | None:
+        self._last_used[link] = monotonic_ns()
+        dialer = self._peers.get(link)
+        if dialer is None:
+            address = link.principal
+            dial = ControlDialer if link == control(address) else ReconnectingDialer
             try:
                 target = self._via.get(address, address)
-                dialer = ReconnectingDialer(
-                    target, name=address, context=self._context, **self._identity
-                )
+                dialer = dial(target, name=address, context=self._context, **self._identity)
             except EngineError as error:  # other members send addresses, which may be invalid
                 self.connection_errors[address] = error
                 return None
-            self._peers[address] = dialer
+            self._peers[link] = dialer
             self.watch(dialer)
-        return self._peers[address]
+        return dialer
 
     def _close_idle(self, now: Nanos) -> None:
-        for address, last_used in list(self._last_used.items()):
-            if now - last_used > IDLE_TIMEOUT and address not in self._always_connected:
-                self.disconnect(address)
+        for link, last_used in list(self._last_used.items()):
+            if now - last_used > IDLE_TIMEOUT and link.principal not in self._always_connected:
+                self._close(link)
 
     def disconnect(self, address: str) -> None:
-        """Close the connection to a peer; the next message to it opens another one."""
-        self._last_used.pop(address, None)
-        self.connection_errors.pop(address, None)
-        if (dialer := self._peers.pop(address, None)) is not None:
+        """Close the connections to a peer; the next message to it opens another one."""
+        self._close(peer(address))
+        self._close(control(address))
+
+    def _close(self, link: Link) -> None:
+        self._last_used.pop(link, None)
+        is_main = link == peer(link.principal)
+        if is_main:
+            self.connection_errors.pop(link.principal, None)
+        if (dialer := self._peers.pop(link, None)) is not None:
             self.unwatch(dialer)
             dialer.close()
-            if dialer.link is not None:
-                self._events.append(LinkChanged(dialer.peer, False))
+            if is_main and dialer.link is not None:
+                self._events.append(LinkChanged(link, False))
 
     def watch(self, source: Pollable) -> None:
         """Make `wait` return when this source has input. Reading the input is up to its owner."""

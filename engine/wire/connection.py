@@ -43,6 +43,8 @@ class Connection:
     immediate = True
     """Socket option ZMQ_IMMEDIATE: ZeroMQ queues messages only while there is a connection, and
     drops received messages that are not read yet when the connection ends."""
+    more_events = 0
+    """Events of the socket's monitor that a subclass needs."""
 
     def __init__(
         self,
@@ -78,7 +80,8 @@ class Connection:
                 *(_TCP if address.startswith("tcp://") else ()),
             ),
             context,
-            events=zmq.EVENT_HANDSHAKE_FAILED_AUTH if curve is None else curve.monitored_events,
+            events=self.more_events
+            | (zmq.EVENT_HANDSHAKE_FAILED_AUTH if curve is None else curve.monitored_events),
         )
         self._socket, self._frames = self._monitored.socket, self._monitored.frames
 

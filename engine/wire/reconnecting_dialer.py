@@ -17,6 +17,7 @@ from engine.wire.connection import Connection, too_many_connections
 from engine.wire.frames import encode_frame
 from engine.wire.handshake import Welcome
 from engine.wire.monitored_socket import FULL
+from engine.wire.outages import OutageWatch
 
 if TYPE_CHECKING:
     from engine.kernels.zmq_frames import HeartbeatThread
@@ -46,6 +47,8 @@ class ReconnectingDialer(Connection):
     there is no connection, a host name is resolved repeatedly.
     """
 
+    more_events = zmq.EVENT_CONNECTED
+
     def __init__(self, address: str, *, name: str = "", **identity: Any) -> None:
         super().__init__(address, **identity)
         self.peer = peer(name or address)
@@ -59,6 +62,10 @@ class ReconnectingDialer(Connection):
         self._host: HostName | None = None
         self._name_check_at = self._next_address_at = 0
         self._name_check_interval = NAME_CHECK_MIN
+        self._outages: OutageWatch | None = None
+        if address.startswith("tcp://") and self._hello.role in ("replica", "client"):
+            self._outages = OutageWatch()
+            self._monitored.on_event = self._outages.on_socket_event
         if name := host_name_in(address):
             from engine.wire.host_names import host_name  # only needed with names
 
@@ -76,6 +83,8 @@ class ReconnectingDialer(Connection):
         wake_at = self._hello_sent_at + HELLO_RETRY if waiting else None
         if self._host is not None and not self._connected:
             wake_at = self._name_check_at
+        if self._outages is not None:
+            wake_at = earliest(wake_at, self._outages.check_at)
         return wake_at if self._curve is None else earliest(wake_at, self._curve.wake_at)
 
     def poll(self, frames: int = POLL_FRAMES_MAX) -> list[Event]:
@@ -83,6 +92,8 @@ class ReconnectingDialer(Connection):
         `frames` received messages, and a `LinkChanged` whenever the server has become reachable or
         unreachable."""
         for event in self._monitored.events():
+            if event == zmq.EVENT_CONNECTED:
+                continue
             self._drop_link()
             self._connected = event == zmq.EVENT_HANDSHAKE_SUCCEEDED
             self._hello_sent_at = 0
@@ -96,6 +107,11 @@ class ReconnectingDialer(Connection):
         if self._reconnect_at is not None and monotonic_ns() >= self._reconnect_at:
             self.last_error = None  # the next attempt will show whether the listener is still full
             self._disconnect()
+            self._dial()
+        if self._outages is not None and self._outages.must_redial(self._target, monotonic_ns()):
+            self._disconnect()
+            self._drop_link()
+            self._connected = False
             self._dial()
         if self._curve is not None:
             self._check_server_key(self._curve)
@@ -152,6 +168,13 @@ class ReconnectingDialer(Connection):
     def _dial(self) -> None:
         self._reconnect_at = None
         super()._dial()
+        if self._outages is not None:
+            self._outages.on_dial()
+
+    def _send_message(self, value: object) -> bool:
+        if self._outages is not None and self._outages.check_at is None:
+            self.wake_at = earliest(self.wake_at, self._outages.on_send())
+        return super()._send_message(value)
 
     def send(self, value: object) -> bool:
         """Hand a message to ZeroMQ without blocking. Return False if the message is lost, because
@@ -173,10 +196,14 @@ class ReconnectingDialer(Connection):
 
     def _disconnect(self) -> None:
         self._stop_heartbeat()
+        if self._outages is not None:
+            self._outages.stop()
         super()._disconnect()
 
     def close(self, linger_ms: int = 0) -> None:
         self._stop_heartbeat()
+        if self._outages is not None:
+            self._outages.stop()
         super().close(linger_ms)
 
     def _on_welcome(self, cluster: int, number: int, welcome: Welcome) -> None:
@@ -201,3 +228,20 @@ class ReconnectingDialer(Connection):
             self._events.append(LinkChanged(self.peer, False))
         self.link, self._link_number, self._trusted = None, 0, self._token is None
         self.cluster = self._expected_cluster  # a restarted server may have another cluster number
+
+
+class ControlDialer(ReconnectingDialer):
+    """Dialer of a control connection: see `engine.sansio.control`."""
+
+    _unsent: object = None
+
+    def send(self, value: object) -> bool:
+        is_sent = super().send(value)
+        self._unsent = None if is_sent else value
+        return is_sent
+
+    def poll(self, frames: int = POLL_FRAMES_MAX) -> list[Event]:
+        events = super().poll(frames)
+        if self._unsent is not None:
+            self.send(self._unsent)
+        return [event for event in events if type(event) is Received]

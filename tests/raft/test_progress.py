@@ -50,21 +50,6 @@ def test_match_beyond_next_moves_next() -> None:
     assert (progress.match, progress.next) == (9, 10)
 
 
-def test_unanswered_chunk_is_retried_with_backoff() -> None:
-    progress = Progress(10, 0)
-    progress.begin_snapshot(9)
-    now, waits = 0, []
-    for _ in range(7):
-        progress.on_chunk_sent(now)
-        waits.append((progress.chunk_retry_at(40 * MS) - now) // MS)
-        now = progress.chunk_retry_at(40 * MS)
-        progress.last_sent_at = now  # other messages have no effect
-    assert waits == [40, 80, 160, 320, 640, 640, 640]
-    progress.paused = False  # a reply arrived
-    progress.on_chunk_sent(now)
-    assert progress.chunk_retry_at(40 * MS) == now + 40 * MS
-
-
 def test_probe_starts_after_match() -> None:
     progress = streaming((15, 0))
     progress.paused = True

@@ -264,7 +264,9 @@ def test_events_are_received_after_long_pause(scene: Endpoints, method: str) -> 
     server, client = scene.server(), scene.environment()
     address = address_of(server)
     scene.meet(client, address)
-    (news,) = [one for one in client._peers[address].pollables() if one.socket.type == zmq.PAIR]
+    (news,) = [
+        one for one in client._peers[peer(address)].pollables() if one.socket.type == zmq.PAIR
+    ]
 
     def nothing_is_new() -> bool:
         client.wait(client.now()) if method == "wait" else client.has_events()
@@ -336,11 +338,11 @@ def test_wait_ends_for_hello_retry(scene: Endpoints) -> None:
     scene.environment(listener)
     client = scene.environment()
     client.send([Send(peer(listener.address), Scanned(1))])
-    while client._peers[listener.address].wake_at is None:  # connected, and the hello is sent
+    while client._peers[peer(listener.address)].wake_at is None:  # connected, and the hello is sent
         client.wait(client.now() + SECOND // 100)
         client.poll(*LIMITS)
-    said_at = client._peers[listener.address]._hello_sent_at
-    while client._peers[listener.address]._hello_sent_at == said_at:
+    said_at = client._peers[peer(listener.address)]._hello_sent_at
+    while client._peers[peer(listener.address)]._hello_sent_at == said_at:
         client.wait(None)
         client.poll(*LIMITS)
     scene.poll_until(lambda: scene.events[client])

@@ -5,6 +5,10 @@ All requests that are submitted before a step are sent together in one message, 
 pending write has a session of its own and keeps its sequence number when it is retried, so the
 store carries it out once. A write without a response in time ends with `OutcomeUnknown` if it was
 sent to a server, and with `ConnectionFailed`, which means not done, if it never was.
+
+A request is repeated after a rejection, after a disconnect, or when a probe shows that its response
+will not come (`engine.kv.client.probes`). If the followers name a leader that the client cannot
+reach, one of them forwards the requests (`engine.replica.forwarding`).
 """
 
 from __future__ import annotations
@@ -24,9 +28,12 @@ from engine.kv.client.pending_requests import (
     all_done,
     earliest_deadline,
 )
+from engine.kv.client.probes import PROBE_AFTER, UNREACHABLE_AFTER, Probe, Probes
 from engine.kv.client.watches.watch_registry import WATCH_MESSAGES, WatchRegistry
 from engine.kv.messages import (
     FRAME_BYTES_MAX,
+    LOCAL,
+    READ,
     SHARDED_STORE,
     WRITE,
     ClientRequest,
@@ -36,7 +43,7 @@ from engine.kv.messages import (
 )
 from engine.raft.messages import DISKS_FULL, NOT_LEADER
 from engine.replica.client import LeaderCache
-from engine.replica.client_messages import Rejected
+from engine.replica.client_messages import Forward, Rejected
 from engine.sansio import (
     NEVER,
     PEER,
@@ -48,15 +55,15 @@ from engine.sansio import (
     Ready,
     Received,
     Send,
+    control,
 )
 
-RETRY_AFTER: Nanos = SECOND // 10
-"""First timeout of a request, after which it is sent to the next server."""
 DOUBLINGS_MAX = 5
-"""Number of times that the timeout of a request may double, which takes it to 3.2 s. It doubles
-after each round of attempts at all servers. Without doubling, a server that needs longer than
-`RETRY_AFTER`, for example for a value of many megabytes, would receive retries faster than it can
-answer them."""
+"""Number of times that the time until a request is overdue may double, which takes it to 3.2 s. It
+doubles after as many repeats as there are servers. This limits the repeats of a request that is not
+answered in order, such as a slow query of a replicated class."""
+FORWARD_FOR: Nanos = 5 * SECOND
+"""Time after which a client whose requests are forwarded looks for the leader again."""
 AVOID_SERVER_FOR: Nanos = SECOND // 5
 """Time during which a server that did not respond is avoided, even if others name it as leader."""
 NO_LEADER_BACKOFF: Nanos = SECOND // 50
@@ -69,6 +76,8 @@ FRAME_REQUESTS = 256
 WINDOW_BYTES = 4 << 20
 """Maximum size of the unanswered requests at one server; further large requests wait. Sending more
 would only fill the replica's memory, since it appends no more than this to its log at once."""
+UNCONFIRMED_BYTES = 1 << 15
+"""The same limit for the writes at a server that is not known to lead, and may reject them."""
 LARGE_REQUEST_BYTES = 1 << 13
 REQUEST_BYTES_MAX = FRAME_BYTES_MAX - 16
 """Maximum size of one encoded request. No message can carry more, whatever limits the store is
@@ -94,6 +103,7 @@ class ClientCore:
         self.idle_sessions: list[list[Any]] = []
         """Sessions that no pending write uses, each as [session id, last sequence number]."""
         self.watch_registry = WatchRegistry(self.new_number)
+        self._probes = Probes(self.new_number)
         self._avoided_until: dict[str, Nanos] = {}
         self._unsent: list[PendingRequest] = []
         self._in_flight: dict[int, InFlightFrame] = {}
@@ -101,6 +111,7 @@ class ClientCore:
         """Unanswered INFO requests, which read the store's revision. Writes submitted later are
         held back until these are answered, so that a watch which starts at such a revision sees
         those writes."""
+        self._leader_search: PendingRequest | None = None
         self._sends: list[Send] = []
         self._backoff_until: Nanos = 0
         """Time before which nothing is sent, because no leader is known."""
@@ -170,6 +181,7 @@ class ClientCore:
 
     def _handle(self, link: Link, message: Any) -> None:
         kind = type(message)
+        self._probes.heard_at[link.principal] = self.now
         if kind is ClientResponse:
             self.leader_cache.addresses[message.sender] = link.principal
             for frame in message.frames:
@@ -181,6 +193,8 @@ class ClientCore:
                 self._avoid(link.principal)  # that replica receives no new events
         elif kind is Time:
             self._replicated_time = max(self._replicated_time or 0, message.time)
+            self.leader_cache.unreachable.discard(link.principal)
+            self.watch_registry.on_sign_of_life(link.principal)
         elif kind in WATCH_MESSAGES:
             self.watch_registry.on_message(link.principal, message)
             self.serves_watches = True
@@ -190,9 +204,15 @@ class ClientCore:
             number, *answers = msgpack.unpackb(body, use_list=False)
         except ValueError, TypeError:
             return  # an incompatible version sent this
-        frame = self._in_flight.pop(number, None) if type(number) is int else None
-        if frame is not None and len(answers) == len(frame.requests):
+        if type(number) is not int:
+            return
+        if (frame := self._in_flight.pop(number, None)) is None:
+            self._on_probe_reply(number, None)
+        elif len(answers) == len(frame.requests):
             self.responded_at = self.now
+            cache = self.leader_cache
+            if frame.address != cache.confirmed and frame.is_for_leader:
+                cache.confirmed, cache.forwards_until = frame.address, 0
             for request, answer in zip(frame.requests, answers, strict=True):
                 if request.done:
                     continue
@@ -206,6 +226,36 @@ class ClientCore:
                 else:
                     request.answer = answer
                     self._finish(request)
+
+    def _on_probe_reply(self, number: int, rejection: Rejected | None) -> None:
+        """Handle the reply to a probe, if `number` is that of one. Repeat the requests that it
+        shows to be lost, or to be at the wrong server."""
+        cache, probe = self.leader_cache, self._probes.pending.pop(number, None)
+        if probe is None:
+            return
+        for earlier, frame in self._in_flight.items():
+            if earlier < number and not frame.stale and self._is_lost(frame, probe, rejection):
+                for request in frame.requests:
+                    request.timeouts += 1
+                self._retry(frame, maybe_executed=True)
+                frame.stale = True
+                if frame.address != probe.address:
+                    self._avoid(frame.address)
+        if rejection is None and probe.mode != LOCAL and probe.address in cache.servers:
+            cache.confirmed = probe.address
+            cache.forwards_until = self.now + FORWARD_FOR if probe.is_forwarded else 0
+            cache.current, self._backoff_until = cache.servers.index(probe.address), 0
+
+    def _is_lost(self, frame: InFlightFrame, probe: Probe, rejection: Rejected | None) -> bool:
+        """Return whether the reply to a later probe shows that `frame` has to be repeated."""
+        cache, mode = self.leader_cache, frame.requests[0].mode
+        if frame.address == probe.address:
+            return probe == (frame.address, mode, frame.is_forwarded)
+        if self._probes.silence(frame, self.now) >= UNREACHABLE_AFTER:
+            cache.unreachable.add(frame.address)
+        elif rejection is not None:  # only the leader is known to be alive
+            return mode == LOCAL and cache.addresses.get(rejection.leader) != frame.address
+        return True
 
     def _on_session_expired(self, request: PendingRequest, answer: tuple[Any, ...]) -> None:
         """Handle the `answer` that the session of `request` has expired, which happens after a long
@@ -241,6 +291,8 @@ class ClientCore:
                 if request.mode != WRITE:
                     request.rejection = message.reason
         frames = [self._in_flight.pop(n) for n in message.numbers if n in self._in_flight]
+        for number in message.numbers if self._probes.pending else ():
+            self._on_probe_reply(number, message)
         if message.reason == DISKS_FULL:
             frames = [frame for frame in frames if not self._refuse_writes(frame)]
         if any(not frame.stale for frame in frames):
@@ -270,7 +322,15 @@ class ClientCore:
         one server do not skip servers."""
         cache = self.leader_cache
         leader = cache.addresses.get(message.leader, "")
-        if leader in cache.servers and self._avoided_until.get(leader, 0) <= self.now:
+        if server == cache.confirmed and leader != server:
+            cache.forget_leader()
+        is_unreachable = leader in cache.unreachable
+        if is_unreachable:
+            self._sends.append(Send(control(leader), self._time_request))
+        if message.leader and not cache.may_reach(message.leader):
+            self._sends.append(self._probes.send(Probe(server, READ, is_forwarded=True)))
+        is_avoided = is_unreachable or self._avoided_until.get(leader, 0) > self.now
+        if leader in cache.servers and not is_avoided:
             cache.switch_to(message.leader)
             if leader not in cache.connected:  # the others would redirect us again at once
                 self._backoff_until = self.now + NO_LEADER_BACKOFF
@@ -291,7 +351,8 @@ class ClientCore:
         cache = self.leader_cache
         for _ in cache.servers:
             cache.switch_to(0)
-            if self._avoided_until.get(cache.server, 0) <= self.now:
+            is_avoided = self._avoided_until.get(cache.server, 0) > self.now
+            if not is_avoided and cache.server not in cache.unreachable:
                 return
         cache.switch_to(0)
 
@@ -309,8 +370,12 @@ class ClientCore:
     def _on_link_change(self, link: Link, connected: bool) -> None:
         address = link.principal
         self.watch_registry.on_link_change(address, connected)
+        self.leader_cache.unreachable.discard(address)
         if connected:
             self.leader_cache.connected.add(address)
+            self._probes.cancel_forwarding()  # this may be the leader
+            if self.leader_cache.forwards_until:
+                self.leader_cache.forget_leader()
             if address == self.leader_cache.server:
                 self._backoff_until = 0
             return
@@ -319,19 +384,21 @@ class ClientCore:
             self._retry(self._in_flight.pop(number), maybe_executed=True)
 
     def _check_timeouts(self, now: Nanos) -> None:
-        if not self._in_flight and not self._unsent:
-            return  # the usual case after a response
+        if not self._in_flight and not self._unsent:  # the usual case after a response
+            self._probes.pending.clear()
+            return
+        overdue = []
         for number, frame in list(self._in_flight.items()):
             if all_done(frame.requests) or (
                 frame.stale and now >= frame.sent_at + FORGET_RESPONSE_AFTER
             ):
                 del self._in_flight[number]
-            elif not frame.stale and now >= frame.retry_at:
-                for request in frame.requests:
-                    request.timeouts += 1
-                self._retry(frame, maybe_executed=True)
-                frame.stale = True
-                self._avoid(frame.address)
+            elif not frame.stale and now >= frame.overdue_at:
+                overdue.append(frame)
+        if overdue and now >= self._probes.due_at:
+            servers = self.leader_cache.servers
+            self.contacted.update(servers)
+            self._sends += self._probes.send_due(now, overdue, servers, self._time_request)
         if now >= self._earliest_deadline():
             for request in self._waiting_requests():
                 if now >= request.deadline:
@@ -366,7 +433,10 @@ class ClientCore:
 
     def ready(self) -> Ready:
         if self._unsent and self.now >= self._backoff_until:
+            search = self._leader_search
             self._flush()
+            if self._leader_search is not search:
+                self._flush()
         if self.now >= self.watch_registry.due_at:
             self._serve_watches()
         sends, self._sends = self._sends, []
@@ -380,6 +450,8 @@ class ClientCore:
         registry, cache = self.watch_registry, self.leader_cache
         for server in registry.check(self.now, cache.server, cache.connected):
             self._avoid(server)
+        for server in registry.silent_servers(self.now):
+            self._sends.append(Send(control(server), self._time_request))
         registry.send_watches(self.now, self._choose_server)
         for server, message in registry.take_sends(self.now):
             self._send(server, message)
@@ -405,6 +477,8 @@ class ClientCore:
         if not server:  # abandoned requests would pile up during an outage
             self._unsent = [request for request in self._unsent if not request.done]
             return
+        if 0 < self.leader_cache.forwards_until <= self.now:
+            self.leader_cache.forget_leader()
         if self._replicated_time is None:
             for request in self._unsent:
                 if request.needs_session() and not request.done:
@@ -424,7 +498,7 @@ class ClientCore:
         """Request the store's time, which new sessions need, from `server`. If an earlier request
         went unanswered, ask all servers."""
         asked_at = self._time_requested_at
-        if asked_at is None or self.now >= asked_at + RETRY_AFTER:
+        if asked_at is None or self.now >= asked_at + PROBE_AFTER:
             self._time_requested_at = self.now
             addresses = (server,) if asked_at is None else self.leader_cache.servers
             for address in addresses:
@@ -443,8 +517,14 @@ class ClientCore:
         packed: list[bytes] = []
         batch: list[PendingRequest] = []
         size = 0
+        is_limited = server != self.leader_cache.confirmed and requests[0].mode == WRITE
+        room = UNCONFIRMED_BYTES - self._bytes_at(server) if is_limited else 0
         for request in requests:
             body = self._pack_request(request)
+            if is_limited and len(body) <= REQUEST_BYTES_MAX and (room := room - len(body)) < 0:
+                self._unsent += requests[requests.index(request) :]
+                self._ask_for_leader(request)
+                break
             if len(body) > LARGE_REQUEST_BYTES and self._must_wait(server, size, len(body)):
                 self._unsent += requests[requests.index(request) :]
                 break
@@ -465,6 +545,14 @@ class ClientCore:
         if batch:
             self._send_frame(server, batch, packed)
 
+    def _ask_for_leader(self, waiting: PendingRequest) -> None:
+        """Find the leader with a small request, for which the request `waiting` waits."""
+        if self._leader_search is None or self._leader_search.done:
+            self._leader_search = PendingRequest(READ, commands.get_info(), self.now, None)
+            self._leader_search.deadline = waiting.deadline
+            self._unsent.insert(0, self._leader_search)
+        waiting.rejection = self._leader_search.rejection
+
     def _must_wait(self, server: str, unsent: int, size: int) -> bool:
         """Return whether a request of `size` bytes must wait, because the data in flight to
         `server` would exceed `WINDOW_BYTES`. It never waits if this core has nothing in flight
@@ -477,10 +565,10 @@ class ClientCore:
 
     def _bytes_at(self, server: str) -> int:
         """Return the bytes of unanswered requests that `server` may still hold in memory, including
-        recent ones that have timed out."""
-        since = self.now - (RETRY_AFTER << DOUBLINGS_MAX)
+        recent ones that were repeated."""
+        since = self.now - (PROBE_AFTER << DOUBLINGS_MAX)
         frames = [frame for frame in self._in_flight.values() if frame.address == server]
-        return sum([frame.size for frame in frames if frame.sent_at > since])
+        return sum([frame.size for frame in frames if not frame.stale or frame.sent_at > since])
 
     def _can_share_frame(self, first: PendingRequest, second: PendingRequest) -> bool:
         """Return whether two requests may be sent in one batch: neither has to be sent alone, and
@@ -516,20 +604,24 @@ class ClientCore:
             request.send_count += 1
         timeout = self._retry_timeout(requests[0])
         body = head + self._packer.pack(number) + b"".join(packed)
-        self._in_flight[number] = InFlightFrame(server, self.now, timeout, requests, len(body))
-        self._send(server, ClientRequest(requests[0].mode, body))
+        frame = InFlightFrame(server, self.now, timeout, requests, len(body))
+        self._in_flight[number] = frame
+        message, cache = ClientRequest(requests[0].mode, body), self.leader_cache
+        if cache.forwards_until and server == cache.confirmed and message.mode != LOCAL:
+            frame.is_forwarded = True
+        self._send(server, Forward(message) if frame.is_forwarded else message)
 
     def _retry_timeout(self, request: PendingRequest) -> Nanos:
-        """Return the time after which a request without a response is sent again."""
+        """Return the time after which a request without a response is overdue."""
         if not request.timeouts:
-            return RETRY_AFTER
-        return RETRY_AFTER << min(request.timeouts // len(self.leader_cache.servers), DOUBLINGS_MAX)
+            return PROBE_AFTER
+        return PROBE_AFTER << min(request.timeouts // len(self.leader_cache.servers), DOUBLINGS_MAX)
 
     def _next_deadline(self) -> Nanos:
         first = min(self.watch_registry.due_at, self._earliest_deadline())
         for frame in self._in_flight.values():
             if not frame.stale:
-                first = min(first, frame.retry_at)
+                first = min(first, max(frame.overdue_at, self._probes.due_at))
         if not all_done(self._unsent):
             first = min(first, max(self._backoff_until, self.now + NO_LEADER_BACKOFF))
         return first

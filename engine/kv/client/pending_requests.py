@@ -66,7 +66,7 @@ class PendingRequest:
         """Number of times that the request was sent, not counting attempts that were certainly not
         carried out."""
         self.timeouts = 0
-        """Number of times that a server did not respond in time."""
+        """Number of times that the request was repeated because of a probe."""
         self.rejection = ""
         """Reason of the most recent rejection."""
         self.routing_key: bytes | None = None
@@ -135,13 +135,14 @@ def earliest_deadline(requests: list[PendingRequest], latest: Nanos) -> Nanos:
 
 class InFlightFrame:
     """Batch of requests that was sent to the server at `address` and is not answered yet. It is
-    retried at `retry_at`.
+    overdue from `overdue_at` on, and a probe follows it at `follow_at` (`engine.kv.client.probes`).
 
-    `stale` is set once it has timed out and its requests were queued again. A late response still
-    counts; otherwise a server that always needs longer than the timeout could never answer.
+    `stale` is set once its requests were queued again. A late response still counts.
     """
 
-    __slots__ = ("address", "requests", "retry_at", "sent_at", "size", "stale")
+    __slots__ = (
+        "address", "follow_at", "is_forwarded", "overdue_at", "requests", "sent_at", "size", "stale"
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -152,6 +153,12 @@ class InFlightFrame:
         size: int,
     ) -> None:
         self.address, self.sent_at, self.requests = address, sent_at, requests
-        self.retry_at: Nanos = sent_at + timeout
+        self.overdue_at: Nanos = sent_at + timeout
+        self.follow_at: Nanos = self.overdue_at + SECOND // 10
         self.size = size
-        self.stale = False
+        self.stale = self.is_forwarded = False
+
+    @property
+    def is_for_leader(self) -> bool:
+        """Return whether only the leader itself can answer this frame."""
+        return not self.is_forwarded and self.requests[0].mode != LOCAL

@@ -77,6 +77,8 @@ class ShardCore(ClientCore):
         frames = [self._in_flight.pop(number) for number in numbers if number in self._in_flight]
         for frame in frames:
             self._retry(frame, maybe_executed=False)
+        for number in numbers:
+            self._on_probe_reply(number, None)
         if self.watch_registry.on_refused(server, numbers, self.now):
             self._watch_failed_until = self.now + STUCK_AFTER
         if server not in self.leader_cache.servers:

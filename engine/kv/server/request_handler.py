@@ -84,8 +84,15 @@ from engine.raft.messages import (
 )
 from engine.raft.node import NO_NODE
 from engine.replica.batching import AdaptiveBatching
-from engine.replica.client_messages import Rejected, Status
+from engine.replica.client_messages import (
+    Forward,
+    ForwardedReply,
+    ForwardedRequest,
+    Rejected,
+    Status,
+)
 from engine.replica.disk_recovery import MAJORITY_LOST, AnnounceMember, DiskRecovery
+from engine.replica.forwarding import Forwarding
 from engine.replica.request_handler import ENTRY_BYTES_MAX, RequestHandler
 from engine.replica.rights import role_of
 from engine.runtime.histogram import READ_DURATION, WRITE_DURATION
@@ -132,7 +139,7 @@ class KvRequestHandler(RequestHandler):
     bulk_kinds = (CLIENT_REQUEST, CLIENT_REQUESTS)
     peer_message_classes = frozenset(
         {StateDigest, AnnounceMember, GetStartState, ReserveLevel, LevelSupport}
-        | {MemoryReport, DiskReport, OpenReserve}
+        | {MemoryReport, DiskReport, OpenReserve, ForwardedRequest, ForwardedReply}
     )
     digest_interval = DIGEST_INTERVAL
     """Number of entries between two comparisons of state digests."""
@@ -156,6 +163,7 @@ class KvRequestHandler(RequestHandler):
         self.admission = Admission(self)
         self.reserve = DeletionReserve(self)
         self.revocations = Revocations()
+        self.forwarding = Forwarding()
         self.deadlines = Deadlines(self)
         self.published, state_machine.outbox = PublishedMessages(), []
         self.create_executor: Callable[[KvRequestHandler], CommandExecutor] | None = None
@@ -307,16 +315,36 @@ class KvRequestHandler(RequestHandler):
             leads = self.replica.raft.leader == node_id
             self.send(link, RedisAddress(node_id, leads, self.redis_address))
         elif isinstance(request, (ClientRequest, ClientRequests)):
-            frames = request.frames if isinstance(request, ClientRequests) else (request.frame,)
-            # Check here, since `add_requests` does not check ordinary writes.
-            if type(link) is ReaderLink:
-                checked = [self._allowed_frame(link, request.mode, frame) for frame in frames]
-                frames = tuple(filter(None, checked))
-            pack = msgpack.Packer().pack
-            self.add_requests([(link, pack((request.mode, frame))) for frame in frames])
+            self._add_checked(link, request)
+        elif type(request) is Forward:
+            self._forward(link, request.request)
         else:
             self.maintenance.handle_request(link, request)
         return []
+
+    def _forward(self, link: Link, request: object) -> None:
+        if type(request) is not ClientRequest:
+            self.malformed += 1
+        elif self.may_forward(link) and (
+            send := self.forwarding.forward(self.replica.raft, link, request)
+        ):
+            self.send(*send)
+        else:
+            self._add_checked(link, request)
+
+    def may_forward(self, link: Link) -> bool:
+        """Return False if this replica itself has to reject the requests on a connection."""
+        return True
+
+    def _add_checked(self, link: Link, request: ClientRequest | ClientRequests) -> None:
+        """Queue decoded requests. Those of a reader are checked here, since `add_requests` does not
+        check ordinary writes."""
+        frames = request.frames if isinstance(request, ClientRequests) else (request.frame,)
+        if type(link) is ReaderLink:
+            checked = [self._allowed_frame(link, request.mode, frame) for frame in frames]
+            frames = tuple(filter(None, checked))
+        pack = msgpack.Packer().pack
+        self.add_requests([(link, pack((request.mode, frame))) for frame in frames])
 
     def on_connect(self, link: Link) -> None:
         if link.role == PEER:
@@ -328,6 +356,7 @@ class KvRequestHandler(RequestHandler):
 
     def on_disconnect(self, link: Link) -> None:
         self.watchers.on_disconnect(link)
+        self.forwarding.on_disconnect(link)
         self.maintenance.on_disconnect(link)
         if self.executor is not None:
             self.executor.on_disconnect(link)
@@ -562,6 +591,13 @@ class KvRequestHandler(RequestHandler):
         header = self._response_header or self._encode_response_header()
         messages, requests, malformed = pack_responses(header, frames, answers, ANSWER_BYTES_MAX)
         self.outcomes[counter] += requests
+        if followers := self.forwarding.followers:
+            for link, body in messages:
+                if link.node in followers:
+                    self.send(
+                        *self.forwarding.reply(self.replica.raft, link, CLIENT_RESPONSE, body)
+                    )
+            messages = [message for message in messages if message[0].node not in followers]
         self.replica.send_encoded(CLIENT_RESPONSE, messages)
         if malformed:
             self._on_dropped(
@@ -643,6 +679,12 @@ class KvRequestHandler(RequestHandler):
         elif type(message) is DiskReport:
             if message.sender in self.replica.raft.membership.peers:
                 self.admission.disk.on_report(message, self.replica.environment.now())
+        elif type(message) is ForwardedRequest:
+            if type(message.request) is ClientRequest:
+                self._add_checked(self.forwarding.client_of(link, message), message.request)
+        elif type(message) is ForwardedReply:
+            if (send := self.forwarding.pass_back(self.replica.raft, message)) is not None:
+                self.send(*send)
         elif type(message) is OpenReserve:
             self.reserve.open(self.replica.environment.now())
         elif type(message) is GetStartState:
@@ -765,7 +807,8 @@ class KvRequestHandler(RequestHandler):
             self.reply_rejected(moved, SHARD_MOVED, self.replica.raft.leader, unknown=True)
         if self.watchers.busy:
             self._send_notifications(self.watchers.notifications())
-        return RequestHandler.take_sends(self)
+        sends = RequestHandler.take_sends(self)
+        return self.forwarding.route(raft, sends) if self.forwarding.followers else sends
 
 
 def frame_number(frame: bytes) -> int | None:

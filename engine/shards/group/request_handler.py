@@ -146,6 +146,9 @@ class ShardRequestHandler(ControllerRequestHandler):
             return super().shard_groups()
         return state.configuration.number, state.configuration.groups
 
+    def may_forward(self, link: Link) -> bool:
+        return not self._rejection(link)
+
     def _rejection(self, link: Link) -> str:
         """Return the reason to reject all requests on a client's connection, for example that the
         client expects a different store; "" if there is none."""

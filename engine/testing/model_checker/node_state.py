@@ -72,15 +72,16 @@ IGNORED_FIELDS = {
     " failed_campaigns sync_time adaptive_timeout vote_requests snapshots _started"
     " _dirty _writes _sends _sends_after_sync _jobs _applies _reads _results _job",
     Follower: "raft election_deadline _timeout _redraw_at leader_commit _active_at _idle_reply"
-    " leader_busy_at",
+    " leader_busy_at _overtaken_at",
     Candidate: "raft is_transfer election_deadline _retry_at",
     Leader: "raft reads deferred membership_change transfer_target _transfer_deadline"
     " _timeout_now_sent _quorum_check_at _elected_at _commit_may_advance _saw_full_disk"
     " _handover_at _offered_index _wake_at",
     Progress: "read_round_acked read_round_sent last_response_at connected_at last_sent_at"
-    " chunk_sent_at chunk_retries round_trip snapshot offset disk_full read_round_due"
+    " control_sent_at overtaken_at round_trip transfer disk_full read_round_due"
     " deferred_until quiet_until",
-    ReadIndexQueue: "round _leader _waiting _unconfirmed _index has_pending ask_all_at",
+    ReadIndexQueue: "round _awaited_round _leader _waiting _unconfirmed _index has_pending"
+    " ask_all_at",
 }
 """Attributes of the Raft core that a `NodeState` leaves out, because they are constant, only
 measure time, or are empty between steps."""

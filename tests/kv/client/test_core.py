@@ -17,10 +17,11 @@ from engine.kv.client.core import (
     DOUBLINGS_MAX,
     FORGET_RESPONSE_AFTER,
     NO_LEADER_BACKOFF,
-    RETRY_AFTER,
+    PROBE_AFTER,
     ClientCore,
 )
 from engine.kv.client.pending_requests import PendingRequest
+from engine.kv.client.probes import PENDING_MAX
 from engine.kv.client.watches.watch_registry import CHECK_INTERVAL
 from engine.kv.messages import (
     LOCAL,
@@ -95,6 +96,12 @@ class ClientHarness:
         self.receive(
             address, Rejected(MEMBERS[address], (number,), "not the leader", leader, unknown)
         )
+
+    def depose(self, successor: str = SERVERS[1]) -> None:
+        """Let the requests become overdue, and answer the probe at `successor` as a leader."""
+        self.step(later=PROBE_AFTER)
+        (number,) = [frame[0] for address, _, frame in self.frames() if address == successor]
+        self.answer(successor, number, OK)
 
     def learn_members(self) -> None:
         """Tell the client the member id of each address; it learns them from any response."""
@@ -180,7 +187,7 @@ def test_late_lack_of_response_space_does_not_fail_a_read_that_is_retried_alone(
     found, response_full = (c.OK, 1, b"v", 1, 1, 1, 0), (c.TOO_LARGE, "answer")
     client.step()
     (original,) = client.frames()
-    client.step(later=RETRY_AFTER)
+    client.depose()
     (repeated,) = client.frames()
     client.answer(original[0], original[2][0], found, response_full)
     (alone,) = client.frames()
@@ -250,9 +257,9 @@ def test_first_write_does_not_wait_for_a_silent_server() -> None:
     client = ClientHarness(time=False)
     (request,) = client.submit(put())
     client.step()
-    assert client.step(later=RETRY_AFTER) == [(address, GetTime(0)) for address in SERVERS]
+    assert client.step(later=PROBE_AFTER) == [(address, GetTime(0)) for address in SERVERS]
     client.receive(SERVERS[1], Time(12, 0, TIME))
-    client.step(later=RETRY_AFTER)
+    client.depose()
     client.answer(SERVERS[1], client.frame()[2][0], OK)
     assert request.answer == OK
 
@@ -291,12 +298,12 @@ def test_write_without_deduplication_has_no_session() -> None:
 # --- retries --------------------------------------------------------------------------------------
 
 
-def test_timeout_retries_same_sequence_on_next_server(client: ClientHarness) -> None:
+def test_request_is_repeated_with_the_same_sequence_at_a_new_leader(client: ClientHarness) -> None:
     (write,) = client.submit(put())
     client.step()
     address, _, (number, request) = client.frame()
-    assert client.step(later=RETRY_AFTER - 1) == []
-    client.step(later=1)
+    assert client.step(later=PROBE_AFTER - 1) == []
+    client.depose()
     other, _, (again, repeated) = client.frame()
     assert address != other
     assert number != again
@@ -305,31 +312,23 @@ def test_timeout_retries_same_sequence_on_next_server(client: ClientHarness) -> 
     assert (write.answer, write.send_count) == (OK, 2)
 
 
-@pytest.mark.parametrize("servers", [1, 3])
-def test_timeout_doubles_after_all_servers_timed_out(servers: int) -> None:
-    """Otherwise a server that needs seconds for a large response would receive ten retries a
-    second, and no response would arrive in time."""
-    client = ClientHarness(SERVERS[:servers])
+def prove_loss(client: ClientHarness) -> Nanos:
+    """Answer the next probe of a client with one server. Return how long it took to be sent."""
+    started = client.now
+    while not client.frames() or client.frame()[2][1:] != (c.get_info(),):
+        client.step(later=MS)
+    client.answer(SERVERS[0], client.frame()[2][0], OK)
+    return client.now - started
+
+
+def test_request_that_probes_overtake_is_repeated_less_and_less_often() -> None:
+    """A slow query of a replicated class is one, and its replica needs a repeat every 8 s."""
+    client = ClientHarness(SERVERS[:1])
     client.submit(c.get(b"k"), mode=READ, timeout=60 * SECOND)
     client.step()
     for doublings in [*range(DOUBLINGS_MAX + 1), DOUBLINGS_MAX]:
-        for _ in range(servers):
-            timeout = RETRY_AFTER << doublings
-            assert client.step(later=timeout - 1) == []
-            assert len(client.step(later=1)) == 1
-
-
-def test_new_request_does_not_wait_as_long_as_a_slow_one() -> None:
-    client = ClientHarness(SERVERS[:1])
-    (slow,) = client.submit(c.get(b"slow"), mode=READ, timeout=60 * SECOND)
-    client.step()
-    client.step(later=RETRY_AFTER)
-    client.submit(c.get(b"new"), mode=READ)
-    client.step(later=2 * RETRY_AFTER)
-    assert [frame[1:] for _, _, frame in client.frames()] == [(c.get(b"new"),), (c.get(b"slow"),)]
-    client.step(later=RETRY_AFTER)
-    assert client.frame()[2][1:] == (c.get(b"new"),)
-    assert not slow.done
+        assert 1 <= prove_loss(client) / (PROBE_AFTER << doublings) < 2.3
+        assert client.frame()[2][1:] == (c.get(b"k"),)
 
 
 def test_late_response_to_timed_out_frame_is_accepted(client: ClientHarness) -> None:
@@ -337,7 +336,7 @@ def test_late_response_to_timed_out_frame_is_accepted(client: ClientHarness) -> 
     (request,) = client.submit(put())
     client.step()
     first = client.frame()[2][0]
-    client.step(later=RETRY_AFTER)
+    client.depose()
     second = client.frame()[2]
     client.answer(SERVERS[0], first, OK)
     assert request.answer == OK
@@ -354,7 +353,7 @@ def test_late_rejection_of_timed_out_frame_keeps_server(client: ClientHarness) -
     (request,) = client.submit(put())
     client.step()
     first = client.frame()[2][0]
-    client.step(later=RETRY_AFTER)
+    client.depose()
     asked_server = client.frame()[0]
     client.reject(SERVERS[0], first)
     assert (client.sent, request.send_count) == ([], 1)
@@ -363,11 +362,14 @@ def test_late_rejection_of_timed_out_frame_keeps_server(client: ClientHarness) -
     assert client.frame()[0] == asked_server
 
 
-def test_old_frames_are_forgotten(client: ClientHarness) -> None:
+def test_old_frames_and_probes_are_forgotten(client: ClientHarness) -> None:
     client.submit(put(), timeout=4 * FORGET_RESPONSE_AFTER)
-    for _ in range(3000):
-        client.step(later=RETRY_AFTER)
-    assert len(client.core._in_flight) <= FORGET_RESPONSE_AFTER // RETRY_AFTER + 2
+    client.step()
+    client.depose()
+    for _ in range(2000):
+        client.step(later=PROBE_AFTER)
+    assert len(client.core._in_flight) == 1
+    assert len(client.core._probes.pending) == PENDING_MAX
 
 
 def test_a_redirect_is_followed_at_once(client: ClientHarness) -> None:
@@ -413,14 +415,13 @@ def test_timed_out_server_is_avoided_for_a_while(client: ClientHarness) -> None:
     client.learn_members()
     client.submit(put(), timeout=10 * SECOND)
     client.step()
-    client.step(later=RETRY_AFTER)
+    client.depose()
     address, _, (number, _) = client.frame()
     client.reject(address, number, MEMBERS[SERVERS[0]])
     client.step(later=NO_LEADER_BACKOFF)
     address, _, (number, _) = client.frame()
     assert address == SERVERS[2]
-    client.step(later=AVOID_SERVER_FOR)
-    address, _, (number, _) = client.frame()
+    client.now += AVOID_SERVER_FOR
     client.reject(address, number, MEMBERS[SERVERS[0]])
     assert client.frame()[0] == SERVERS[0]
 
@@ -518,10 +519,10 @@ def test_error_gives_the_rejection_of_this_request_only(client: ClientHarness) -
 
 def test_session_continues_after_unknown_outcome(client: ClientHarness) -> None:
     """The next sequence number makes a delayed retry of the old request stale."""
-    (request,) = client.submit(put(), timeout=RETRY_AFTER)
+    (request,) = client.submit(put(), timeout=PROBE_AFTER)
     client.step()
     session, sequence, *_ = client.frame()[2][1]
-    client.step(later=RETRY_AFTER)
+    client.step(later=PROBE_AFTER)
     failure(request, OutcomeUnknown)
     client.submit(put())
     client.step()
@@ -581,7 +582,7 @@ def test_a_request_that_was_sent_twice_in_an_expired_session_is_not_sent_again(
     """The write may have been carried out before the session expired."""
     (request,) = client.submit(put(), timeout=10 * SECOND)
     client.step()
-    client.step(later=RETRY_AFTER)
+    client.depose()
     _, _, (number, _) = client.frame()
     client.answer(SERVERS[1], number, (c.SESSION_EXPIRED,))
     assert request.done
@@ -593,12 +594,17 @@ def test_a_request_that_was_sent_twice_in_an_expired_session_is_not_sent_again(
 
 
 def test_large_requests_wait_for_the_window() -> None:
-    """Their retries count too: a replica that is slow still holds the first attempts."""
+    """Until the server is known to lead, they all wait."""
     client = ClientHarness(SERVERS[:1])
-    client.submit(*[c.put(b"k", bytes(core_module.WINDOW_BYTES // 5))] * 6)
-    sent = client.step()
+    client.submit(*[c.put(b"k", bytes(core_module.WINDOW_BYTES // 5))] * 6, timeout=60 * SECOND)
+    client.step()
+    _, _, (number, search) = client.frame()
+    assert search == c.get_info()
+    client.answer(SERVERS[0], number, OK)
+    sent = client.sent
     assert len(sent) == 4
-    assert client.step(later=RETRY_AFTER) == []
+    client.step(later=10 * SECOND)
+    assert sum(len(frame[1]) for _, _, frame in client.frames()) < 10, "only probes"
     number = msgpack.unpackb(sent[0][1].frame)[0]
     assert len(client.receive(SERVERS[0], ClientResponse(11, (c.pack_frame(number, OK),)))) == 1
 

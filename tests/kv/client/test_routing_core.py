@@ -17,7 +17,7 @@ from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageEr
 from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands as c
 from engine.kv.client import operations
-from engine.kv.client.core import FRAME_BYTES, RETRY_AFTER
+from engine.kv.client.core import FRAME_BYTES
 from engine.kv.client.group_directory import CONFIGURATION_INTERVAL, search_number
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.client.routing_core import BEFORE_SHARDING, RoutingCore
@@ -247,11 +247,11 @@ ACROSS_SLOTS = c.txn([], [put(0), put(1)])
 
 
 def learn_slowly(client: RoutingHarness) -> None:
-    """Reject the first frame of a client after it has timed out and was sent again."""
+    """Reject the first frame of a client after a disconnect has had it sent again."""
     client.step()
+    ((address, _, _),) = client.frames()
+    client.step(LinkChanged(peer(address), False), LinkChanged(peer(address), True))
     ((address, number, _),) = client.frames()
-    client.step(later=RETRY_AFTER)
-    assert client.frames()
     client.receive(address, Rejected(MEMBERS[address], (number,), SHARDED_STORE, 0, False))
     client.receive("a", Configuration(1, 0, two_groups()))
 
@@ -308,6 +308,7 @@ def test_each_write_behind_the_probe_has_its_own_timeout() -> None:
     assert str(error) == f"2 of 2 replicas reachable; {NOT_LEADER}: nothing was done."
     while not client.frames():
         client.wake()
+    client.answer_all()  # the new leader is found
     client.answer_all()  # the probe
     client.answer_all()
     assert long.answer == OK
@@ -508,9 +509,9 @@ def test_configuration_is_read_again_without_responses(client: RoutingHarness) -
         client.wake()
     assert client.now - started > STUCK_AFTER
     client.receive("a", Configuration(1, 0, assign_shard(two_groups(), 1, 1)))
-    assert {address for address, _, _ in client.frames()} <= {"a"}
-    while not client.frames():
+    while not (probes := [frame for frame in client.frames() if frame[0] == "a"]):
         client.wake()
+    client.receive("a", ClientResponse(MEMBERS["a"], (msgpack.packb((probes[0][1], OK)),)))
     assert [address for address, _, _ in client.frames()] == ["a"]
     client.answer_all()
     assert request.done

@@ -37,7 +37,10 @@ from engine.sansio import NEVER, SECOND, Nanos
 
 CHECK_INTERVAL: Nanos = SECOND
 """Interval at which each server is asked for the status of the client's watches. A server that has
-sent nothing by the next check is considered failed."""
+sent nothing by the next check, not even over the control connection, is considered failed."""
+CONTROL_AFTER: Nanos = SECOND // 10
+"""Time after a check at which a silent server is asked over the control connection, since its
+answer may be waiting behind large events."""
 RETRY_DELAY: Nanos = SECOND // 50
 """Delay before watches are sent again after a server has refused them, no server was connected, or
 more than `STARTS_MAX` were waiting."""
@@ -56,6 +59,7 @@ class WatchRegistry:
         self._new_number = new_number
         self.due_at: Nanos = NEVER
         """Time at which the registry next has messages to send."""
+        self._control_at: Nanos = NEVER
         self.is_unserved = False
         """Set while watches wait for a connection to any server."""
         self.outage_since: Nanos | None = None
@@ -163,6 +167,11 @@ class WatchRegistry:
         elif held is not None:
             self._on_progress(server, held, message)
 
+    def on_sign_of_life(self, server: str) -> None:
+        """Handle a message which shows that `server` is alive."""
+        if (held := self._servers.get(server)) is not None:
+            held.is_silent = False
+
     def _on_events(self, held: ServerWatches | None, message: WatchEvents) -> None:
         number = message.number
         needs_credit = False
@@ -254,7 +263,7 @@ class WatchRegistry:
         """
         if now < self._check_at:
             return []
-        self._check_at = now + CHECK_INTERVAL
+        self._check_at, self._control_at = now + CHECK_INTERVAL, now + CONTROL_AFTER
         for watch in [*self._paused.values()]:
             self.poll(watch)
         unresponsive = [name for name, held in self._servers.items() if held.is_silent]
@@ -277,6 +286,13 @@ class WatchRegistry:
                 share = self.budget.share
                 self._restart([one for one, (_, credit) in held.rows.items() if credit > share])
         return unresponsive
+
+    def silent_servers(self, now: Nanos) -> list[str]:
+        """Return the servers to ask for a sign of life now."""
+        if now < self._control_at:
+            return []
+        self._control_at = NEVER
+        return [server for server, held in self._servers.items() if held.is_silent]
 
     def send_watches(self, now: Nanos, choose_server: Callable[[], str]) -> None:
         """Send the unsent watches to a server, unless the retry delay is still running.
@@ -328,6 +344,9 @@ class WatchRegistry:
         self.is_unserved = self.is_unserved and bool(self._unsent)
         if not self._servers and not self._unsent:
             self.outage_since = None
-        self.due_at = min(self._check_at, self._send_at if self._unsent else NEVER)
+        self._control_at = self._control_at if self._servers else NEVER
+        self.due_at = min(
+            self._check_at, self._control_at, self._send_at if self._unsent else NEVER
+        )
         sends, self._sends = self._sends, []
         return sends

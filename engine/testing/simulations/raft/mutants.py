@@ -16,10 +16,11 @@ from engine.raft.messages import AppendEntries, AppendReply, Message, VoteReply,
 from engine.raft.node import Raft
 from engine.raft.progress import Progress
 from engine.raft.read_index import ReadIndexQueue
+from engine.raft.snapshot_transfer import SnapshotTransfer
 from engine.raft.snapshots import SnapshotTracker
 from engine.raft.vote_requests import VoteRequestHandler
 from engine.replica.snapshots import SnapshotTaker
-from engine.sansio import Link, Nanos
+from engine.sansio import Link
 from engine.storage.entries import HardState
 from engine.storage.recovery import Recovery
 from engine.testing.simulations.raft.cluster import NodeGroup
@@ -267,11 +268,10 @@ def damage_treated_as_torn_write(*_: object) -> None:
     """Treat damage in the middle of the log as a torn write at its end."""
 
 
-@MUTANTS.patch(Progress, "chunk_retry_at")
-def lost_chunk_resent_late(_: object, self: Progress, heartbeat: Nanos) -> Nanos:
-    """Resend a lost snapshot chunk only once the leader has sent nothing else for a heartbeat
-    interval."""
-    return self.last_sent_at + heartbeat
+@MUTANTS.patch(SnapshotTransfer, "must_ask")
+def lost_chunk_resent_late(*_: object) -> bool:
+    """Repeat a lost snapshot chunk only after a reconnect."""
+    return False
 
 
 # --- reads ---------------------------------------------------------------------------------------
