@@ -38,6 +38,7 @@ from engine.wire.codec import decode, encode
 WAKE_DELAY: Nanos = 10_000
 """Delay between an arrival and the loop iteration that handles it."""
 RECONNECT_DELAY: Nanos = 20 * MILLISECOND
+CONTROL_NODES = 1_000_000
 FAULT_FREE_SHARE = 0.1
 """Share of seeds without any fault."""
 FAULT_PROBABILITY = 0.45
@@ -264,9 +265,9 @@ class Cluster:
         """Send a message to a peer, or back over a link that a peer has dialed.
 
         A control connection (`engine.sansio.control`) has its own pipes, but is open only while the
-        main connection is. The listener knows it by the negated number of the dialer.
+        main connection is. The listener knows it by the dialer's number plus `CONTROL_NODES`.
         """
-        is_control = link.node > 0 if link.role == PEER else link.node < 0
+        is_control = link.node > (0 if link.role == PEER else CONTROL_NODES)
         if link.role == PEER:
             connection = self._connections.get((source.link.node, link.principal))
             if connection is None:
@@ -274,9 +275,9 @@ class Cluster:
                 return
             destination, reply_link = connection.listener, source.link
             if is_control:
-                reply_link = reply_link._replace(node=-reply_link.node)
+                reply_link = reply_link._replace(node=reply_link.node + CONTROL_NODES)
         else:
-            connection = self._connections.get((abs(link.node), source.name))
+            connection = self._connections.get((link.node % CONTROL_NODES, source.name))
             if connection is None or connection.listener is not source:
                 return
             destination, reply_link = connection.dialer, source.peer_link

@@ -7,8 +7,21 @@ from typing import Any
 
 import pytest
 
+from engine.kv.messages import ClientRequest
 from engine.mapreduce.messages import Scanned, Stop
-from engine.sansio import Event, Job, Link, LinkChanged, Nanos, Ready, Received, Send, Write, peer
+from engine.sansio import (
+    Event,
+    Job,
+    Link,
+    LinkChanged,
+    Nanos,
+    Ready,
+    Received,
+    Send,
+    Write,
+    control,
+    peer,
+)
 from engine.testing.simulator.cluster import (
     RECONNECT_DELAY,
     WAKE_DELAY,
@@ -681,3 +694,17 @@ def test_running_a_cluster_advances_virtual_time(harness: ClusterHarness) -> Non
     previous = harness.cluster.queue.now
     harness.run(7)
     assert harness.cluster.queue.now == previous + 7 * MILLISECOND
+
+
+def test_control_messages_and_their_replies_overtake_a_large_message() -> None:
+    harness = ClusterHarness()
+    harness.start("a")
+    harness.start("b", reply_to=lambda message: message)
+    harness.connect("a", "b")
+    harness.cores["a"].events.clear()
+    harness.cluster.network.bandwidth.limit(100_000)
+    large = ClientRequest(0, bytes(10_000))
+    harness.send("a", "b", large)
+    harness.send("a", control("b"), Scanned(7))
+    harness.run()
+    assert harness.cores["a"].events == [Received(peer("b"), one) for one in (Scanned(7), large)]
