@@ -8,8 +8,8 @@ imports run downwards only:
    `kernels`: compiled loops, from `ext/`; `interpreted`: the source of compiled modules
 1. `sansio`: core and environment; `sansio_server`: their loop; `wire.codec`, `wire.envelope`:
    encoding of messages
-2. `rpc`: client calls with retries; `storage`: write-ahead log, snapshots, files; `wire`: ZeroMQ
-   sockets; `verify`: linearizability and trace checkers
+2. `rpc`: client calls with retries; `transfer`: pipelined downloads; `storage`: write-ahead log,
+   snapshots, files; `wire`: ZeroMQ sockets; `verify`: linearizability and trace checkers
 3. `runtime`: event loop, processes and threads
 4. `raft`: the consensus algorithm; `replica`: a Raft member as a server process
 5. `kv`: the replicated key/value store; `shards`: a store of several groups; `replicated`: a user's

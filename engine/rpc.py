@@ -80,6 +80,10 @@ class RetryingCall[Answer]:
         """Set the time of the next `send_request`, instead of after `retry_interval`."""
         self._retry_at = when
 
+    def restart_timeout(self, now: Nanos) -> None:
+        """Count the timeout from `now` on, because a long call has made progress."""
+        self._deadline = None if self._timeout is None else now + self._timeout
+
     def finish(self, answer: Answer) -> None:
         """End the call with this result."""
         self.outcome = Outcome(answer)
@@ -97,7 +101,7 @@ class RetryingCall[Answer]:
         if not self._started:
             self._started = True
             self._retry_at = now
-            self._deadline = None if self._timeout is None else now + self._timeout
+            self.restart_timeout(now)
         for event in events:
             if isinstance(event, LinkChanged):
                 track = self.connected.add if event.up else self.connected.discard

@@ -245,7 +245,8 @@ class SnapshotTaken(Record):
     of `term`.
 
     `size` is 0 if the replica has no disk space for the file. The replica then encodes the snapshot
-    while this client fetches it, so the client must fetch it in order and to the end.
+    while this client fetches it, so the client must fetch it in order and to the end, and request
+    at most `engine.transfer.WINDOW_BYTES` ahead.
     """
 
     number: int

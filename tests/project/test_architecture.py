@@ -30,7 +30,7 @@ LAYERS = (
     ("engine.runtime.system", "engine.runtime.poll_set"),
     ("engine.sansio", "engine.wire.codec", "engine.wire.schema"),
     ("engine.sansio_server", "engine.wire.envelope"),
-    ("engine.rpc", "engine.wire", "engine.storage", "engine.verify"),
+    ("engine.rpc", "engine.transfer", "engine.wire", "engine.storage", "engine.verify"),
     ("engine.runtime",),
     ("engine.raft",),
     ("engine.replica",),
@@ -71,6 +71,7 @@ CORES = (
     "engine.shards.configurations",
     "engine.shards.group.group_state",
     "engine.shards.group.mover",
+    "engine.transfer",
     "engine.labs.views.view_service",
 )
 """Modules with protocol logic. Neither they nor anything that they import may do I/O."""

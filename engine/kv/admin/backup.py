@@ -10,7 +10,7 @@ revisions that no other cluster has used (`engine.kv.admin.revision_bump`).
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import chain
 from math import inf
@@ -31,6 +31,7 @@ from engine.kv import messages
 from engine.kv.admin.cluster_control import is_listening, is_starting
 from engine.kv.admin.endpoints import AdminEndpoint, AnyReplica, ClusterEndpoints
 from engine.kv.admin.revision_bump import bump_revisions
+from engine.kv.admin.snapshot_fetch import SnapshotFetch
 from engine.kv.class_data import BINDING_CHUNK, OBJECT_CHUNK
 from engine.kv.class_folder import CLASS_FILE
 from engine.kv.client.store import Store
@@ -76,12 +77,10 @@ class StoreAdminClient(AdminClient):
             raise RefusedError(f"No backup was written: {snapshot.reason}.")
         return snapshot
 
-    def fetch_chunk(self, last: int, offset: int) -> bytes:
-        """Return the chunk at `offset` of the snapshot that ends with log entry `last`; b"" at the
-        end of the snapshot."""
-        request = messages.FetchSnapshot(self._next_number(), last, offset)
-        chunk: messages.SnapshotChunk = self._request(request)
-        return chunk.data
+    def download(self, snapshot: messages.SnapshotTaken, write: Callable[[bytes], object]) -> None:
+        """Pass the bytes of a snapshot to `write`. They end early if the replica deletes it."""
+        timeout = self._runner.timeout_ns
+        self._runner.run(SnapshotFetch(self.address, self._connected, snapshot, write, timeout))
 
     def get_hash(self) -> messages.Hash:
         """Return a checksum over all keys."""
@@ -149,11 +148,7 @@ def fetch_snapshot(
 
 def _download(client: StoreAdminClient, snapshot: messages.SnapshotTaken, path: str) -> bool:
     with open(path, "wb", opener=open_private) as file:
-        while file.tell() < (snapshot.size or inf):
-            chunk = client.fetch_chunk(snapshot.last, file.tell())
-            if not chunk:
-                break  # the snapshot has ended, or was deleted; the check below tells which
-            file.write(chunk)
+        client.download(snapshot, file.write)
         file.flush()
         sync_file(file.fileno())
     return _is_intact(path)

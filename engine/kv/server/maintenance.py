@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Protocol
 
@@ -9,6 +10,7 @@ from engine import __version__
 from engine.kv import messages
 from engine.replica.client_messages import AdminReply, PrepareRestart, Restart
 from engine.sansio import SECOND, Link, Nanos
+from engine.transfer import WINDOW_BYTES
 
 if TYPE_CHECKING:
     from engine.kv.server.replicated_store import ReplicatedStore
@@ -31,22 +33,27 @@ class Owner(Protocol):
 
 class SnapshotStream:
     """Snapshot that is encoded while one client fetches it, because the disk has no space for a
-    file. The client must fetch it in order."""
+    file. Only the last `WINDOW_BYTES` are kept, so that the client can request lost chunks again.
+    """
 
     def __init__(self, link: Link, last: int, parts: Iterator[bytes], now: Nanos) -> None:
         self.link, self.last, self.used_at = link, last, now
-        self._parts, self._part, self._offset = parts, b"", 0
+        self._parts, self._kept, self._offset = parts, bytearray(), 0
         self.has_ended = False
 
     def read(self, offset: int) -> bytes:
-        """Return up to `CHUNK_BYTES` of the snapshot at `offset`. Only one part of the snapshot is
-        in memory at a time, and reading at its end encodes the next part. An offset outside the
-        current part returns b"", as does the end of the snapshot."""
-        if offset == self._offset + len(self._part):
-            self._part, self._offset = next(self._parts, b""), offset
-            self.has_ended = not self._part
-        start = offset - self._offset
-        return self._part[start : start + CHUNK_BYTES] if start >= 0 else b""
+        """Return `CHUNK_BYTES` of the snapshot at `offset`, or fewer at its end. Return b"" for an
+        offset that is too far from the earlier ones."""
+        kept, start = self._kept, offset - self._offset
+        if not 0 <= start <= len(kept) + WINDOW_BYTES:
+            return b""
+        while len(kept) < start + CHUNK_BYTES and (part := next(self._parts, b"")):
+            kept += part
+        data, self.has_ended = bytes(kept[start : start + CHUNK_BYTES]), start == len(kept)
+        dropped = max(0, min(start, len(kept)) - WINDOW_BYTES)
+        del kept[:dropped]
+        self._offset += dropped
+        return data
 
 
 class Maintenance:
@@ -70,6 +77,8 @@ class Maintenance:
         """Count of snapshots that had failed for lack of disk space when the oldest waiting request
         arrived. If the count rises, the snapshot is streamed instead."""
         self._stream: SnapshotStream | None = None
+        self._fetches: deque[tuple[Link, messages.FetchSnapshot]] = deque()
+        """Requests for chunks. Each iteration answers one, so that clients do not wait for many."""
         self._hash_requests: dict[Link, int] = {}
         self._hash_steps: Iterator[int] | None = None
         self._hash_result = (0, 0)
@@ -84,15 +93,14 @@ class Maintenance:
     @property
     def busy(self) -> bool:
         """Return whether `pop_answers` has work to continue right now: a requested hash of all
-        keys."""
-        return bool(self._hash_requests)
+        keys, or chunks of a snapshot."""
+        return bool(self._hash_requests or self._fetches)
 
     def handle_request(self, link: Link, request: object) -> None:
         """Handle a message of an operator."""
         self.is_idle = False
         if type(request) is messages.FetchSnapshot:
-            data = self._read_chunk(link, request)
-            self._ready.append((link, messages.SnapshotChunk(request.number, data)))
+            self._fetches.append((link, request))
         elif isinstance(request, (PrepareRestart, Restart)):
             if self.restarts is None:
                 self._ready.append((link, AdminReply(request.number, NOT_RESTARTABLE, 0)))
@@ -112,6 +120,8 @@ class Maintenance:
 
     def _read_chunk(self, link: Link, request: messages.FetchSnapshot) -> bytes:
         replica, stream = self._handler.replica, self._stream
+        if not request.last:  # a probe
+            return b""
         if stream is None or (stream.link, stream.last) != (link, request.last):
             return replica.read_snapshot_chunk(request.last, request.offset, CHUNK_BYTES)
         data, stream.used_at = stream.read(request.offset), replica.environment.now()
@@ -144,6 +154,10 @@ class Maintenance:
 
     def pop_answers(self) -> list[tuple[Link, object]]:
         """Continue the work in progress and return the responses that are ready."""
+        if self._fetches:
+            link, request = self._fetches.popleft()
+            chunk = messages.SnapshotChunk(request.number, self._read_chunk(link, request))
+            self._ready.append((link, chunk))
         stream = self._stream
         if stream and self._handler.replica.environment.now() > stream.used_at + STREAM_TIMEOUT:
             self._end_stream(stream.link)
@@ -152,7 +166,7 @@ class Maintenance:
         if self._hash_requests:
             self._step_hash()
         has_snapshot = self._snapshot_in_progress or self._snapshot_requests or self._stream
-        self.is_idle = not (has_snapshot or self._hash_requests)
+        self.is_idle = not (has_snapshot or self.busy)
         ready, self._ready = self._ready, []
         return ready
 

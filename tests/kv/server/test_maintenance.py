@@ -148,8 +148,8 @@ def test_snapshot_without_space_is_streamed_to_one_client(harness: MaintenanceHa
     start_stream(harness)
     assert fetch(OTHER_CLIENT, 0) == b""
     parts = [fetch(CLIENT, offset) for offset in (0, 0, 2, 0, 2, 5)]  # with repeated requests
-    assert parts == [b"ab", b"ab", b"cde", b"", b"cde", b""]
-    assert fetch(OTHER_CLIENT, 0) == b"ab"
+    assert parts == [b"abcde", b"abcde", b"cde", b"abcde", b"cde", b""]
+    assert fetch(OTHER_CLIENT, 0) == b"abcde"
 
 
 @pytest.mark.parametrize("how", ["disconnected", "silent"])
