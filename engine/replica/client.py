@@ -42,6 +42,8 @@ LEADER_RETRY_INTERVAL: Nanos = SECOND // 50
 SILENCE_MAX: Nanos = 2 * SECOND
 """Time without an answer after which the client tries the next server. A timeout is needed because
 a suspended server keeps its connections open."""
+LARGE_COMMAND_BYTES = 1 << 16
+"""Size above which a client's first command is not sent before a read has found the leader."""
 
 MUTATING_REQUESTS = (Start, Reconfigure, RequestTransfer, Restart)
 """Admin requests that change something; without a reply their outcome is unknown."""
@@ -212,6 +214,8 @@ class CommandClient(Client):
         if len(command) > COMMAND_BYTES_MAX:
             size = f"{len(command):,}"
             raise UsageError(f"A command has at most {COMMAND_BYTES_MAX:,} bytes, not {size}.")
+        if len(command) > LARGE_COMMAND_BYTES and not self._leader_cache.addresses:
+            self.count_commands()
         return int(self._run(Submit(self._next_number(), command)))
 
     def count_commands(self) -> Count:
@@ -258,6 +262,38 @@ class AdminCall(RetryingCall[Any]):
 
     def timeout_text(self) -> str:
         return f"No answer from {self.address}"
+
+
+class ReadAppliedCall(AdminCall):
+    """Call for applied entries. Its reply can be large, so the request is repeated only after a
+    reconnect, or if the replica has the entries and answers a later `GetStatus` instead."""
+
+    request: ReadApplied
+    _is_sent = False
+    _probe = _proving_probe = 0
+    """Numbers of the last `GetStatus`, and of the first that was sent after the replica had
+    reported the entries. They are negative, and differ from those of other calls."""
+
+    def send_request(self, now: Nanos) -> None:
+        if self._is_sent:
+            self._probe = (self._probe or -(self.request.number << 32)) - 1
+            self.send(self.address, GetStatus(self._probe), read_only=True)
+        else:
+            self._is_sent, self._proving_probe = True, 0
+            super().send_request(now)
+
+    def on_message(self, now: Nanos, link: Link, message: object) -> None:
+        if type(message) is not Status or not self._probe:
+            super().on_message(now, link, message)
+        elif self._proving_probe and message.number <= self._proving_probe:
+            self._is_sent = False
+            self.retry_at(now)
+        elif not self._proving_probe and message.applied > self.request.after:
+            self._proving_probe = self._probe - 1
+
+    def on_link_change(self, now: Nanos, link: Link, up: bool) -> None:
+        self._is_sent = False
+        self.retry_at(now)
 
 
 class AdminClient(Client):
@@ -308,7 +344,8 @@ class AdminClient(Client):
             raise RefusedError(f"{self.address} refused: {answer.reason}.")
 
     def _request(self, request: AdminRequest) -> Any:
-        call = AdminCall(self.address, self._connected, request, self._runner.timeout_ns)
+        kind = ReadAppliedCall if type(request) is ReadApplied else AdminCall
+        call = kind(self.address, self._connected, request, self._runner.timeout_ns)
         return self._runner.run(call)
 
 

@@ -2,12 +2,24 @@
 
 from __future__ import annotations
 
-from itertools import permutations
+from collections.abc import Callable
+from itertools import count, permutations
+from typing import Any
 
 import pytest
 
-from engine.replica.client import LeaderCache, LeaderCall
-from engine.replica.client_messages import Count, GetCount, Rejected, Submit
+from engine.replica.client import LeaderCache, LeaderCall, ReadAppliedCall
+from engine.replica.client_messages import (
+    AppliedEntries,
+    Count,
+    GetCount,
+    GetStatus,
+    ReadApplied,
+    Rejected,
+    Status,
+    Submit,
+)
+from engine.rpc import Outcome
 from engine.sansio import SECOND, LinkChanged, Received, peer
 
 SERVERS = tuple(f"ipc:///s{number}" for number in range(6))
@@ -48,3 +60,43 @@ def test_only_the_next_command_goes_past_a_silent_server():
         for second in range(6):
             call.step((6 * number + second) * SECOND, [])
         assert [send.link.principal for send in call.ready().sends] == [SERVERS[number]]
+
+
+def reading_call() -> tuple[ReadAppliedCall, Callable[..., list[Any]]]:
+    """Return a call for the entries after index 5, and a function that passes messages to it, lets
+    `retry_interval` pass, and returns what the call has sent."""
+    call, times = ReadAppliedCall("a", {"a"}, ReadApplied(1, 5, 9), None), count(0, SECOND // 10)
+
+    def step(*messages: object) -> list[Any]:
+        call.step(next(times), [Received(peer("a"), one) for one in messages])
+        return [send.message for send in call.ready().sends]
+
+    assert step() == [call.request]
+    return call, step
+
+
+def status(probe: GetStatus, applied: int) -> Status:
+    return Status(*[0] * len(Status._fields))._replace(number=probe.number, applied=applied)
+
+
+def test_request_for_entries_is_not_repeated_while_they_may_be_under_way():
+    call, step = reading_call()
+    (probe,) = step()
+    for _ in range(5):
+        (probe,) = step(status(probe, 5))
+    probes = [probe, *step()]
+    later = step(*[status(one, 6) for one in probes]) + step() + step()
+    assert {type(one) for one in later} == {GetStatus}
+    assert step(answer := AppliedEntries(1, 6, (), 0, 0)) == []
+    assert call.outcome == Outcome(answer)
+
+
+def test_request_for_entries_is_repeated_once_a_later_status_has_overtaken_them():
+    call, step = reading_call()
+    (first,) = step()
+    (second,) = step(status(first, 6))
+    (third,) = step()
+    assert step(status(second, 6)) == [call.request]
+    assert [type(one) for one in step(status(third, 6))] == [GetStatus]
+    call.step(SECOND, [LinkChanged(peer("a"), True)])
+    assert [send.message for send in call.ready().sends] == [call.request]
