@@ -27,6 +27,10 @@ if TYPE_CHECKING:
     from engine.raft.membership import Membership
     from engine.replicated.state_machine import ClassStateMachine
 
+TRAIL_REPORTS = 5
+"""Number of a follower's digests that arrive without its trail before that is requested again. A
+trail can have a megabyte, and the digests wait behind it."""
+
 
 class FollowerDigests:
     """What the leader knows about one follower's digest, the running checksum of its state, and
@@ -37,6 +41,8 @@ class FollowerDigests:
         """The follower's last report: the number of commands that it had run, and its running
         checksum after them."""
         self.agreed_at = -1
+        self.awaited_reports = 0
+        """Number of digests that must arrive before the trail may be requested again."""
         self.differs_at: int | None = None
         self.difference = ""
         """Description of the first command at which the follower's checksums differ from the
@@ -65,7 +71,8 @@ class DigestComparison:
         is_disputed = self.is_disputed
         for member, one in self._peers().items():
             yield member, GetClassDigest(bool(one.difference) and not is_disputed)
-            if one.differs_at is not None and not one.difference:
+            if one.differs_at is not None and not one.difference and not one.awaited_reports:
+                one.awaited_reports = TRAIL_REPORTS
                 yield member, StateDigest(self._leader, machine.revision, machine.digest)
 
     def on_digest(
@@ -75,11 +82,13 @@ class DigestComparison:
         whether it equals the leader's. Ignore it if the leader has no checksum for that command
         among its recent ones."""
         one, own = self.follower(member), digest_at(machine.trail, machine.revision, revision)
+        one.awaited_reports = max(0, one.awaited_reports - 1)
         if own is None:
             return
         one.latest = revision, digest
         if own == digest:
             one.agreed_at, one.differs_at, one.difference = revision, None, ""
+            one.awaited_reports = 0
         elif one.differs_at is None:
             one.differs_at = revision
         self.has_difference = any(one.differs_at is not None for one in self._peers().values())

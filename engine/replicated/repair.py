@@ -13,12 +13,14 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.replicated.messages import ClassState, GetClassState
 from engine.sansio import SECOND, Nanos
+from engine.transfer import PIPELINED_BYTES_MIN, Download
 
 if TYPE_CHECKING:
     from engine.replicated.state_machine import ClassStateMachine
 
-PART_BYTES = 1 << 19
-RETRY_AFTER: Nanos = 2 * SECOND
+PART_BYTES = PIPELINED_BYTES_MIN
+"""Size of the parts of a state. It is small because the leader's heartbeats wait behind them."""
+PROBE_AFTER: Nanos = SECOND // 2
 OFFER_LIFETIME: Nanos = 10 * SECOND
 
 
@@ -44,23 +46,21 @@ class StateDownload:
         self.last = 0
         self.chunks: list[bytes] | None = None
         self._data = bytearray()
-        self._retry_at: Nanos = 0
+        self._download = Download(PROBE_AFTER)
 
-    def request_if_due(self, now: Nanos) -> GetClassState | None:
-        """Return the request for the next part of the leader's state; None if the download is
-        complete, or if the previous request may still be answered."""
-        if self.chunks is not None or now < self._retry_at:
-            return None
-        self._retry_at = now + RETRY_AFTER
-        return GetClassState(len(self._data))
+    def due_requests(self, now: Nanos) -> list[GetClassState]:
+        """Return the requests to send to the leader now."""
+        return [GetClassState(offset) for offset in self._download.due_requests(now)]
 
-    def add(self, part: ClassState) -> None:
+    def add(self, part: ClassState, now: Nanos) -> None:
         """Add a received part of the leader's state. If it belongs to the state after a different
         log entry, the download starts over."""
-        if part.last != self.last:
-            self.last, self._data, self.chunks, self._retry_at = part.last, bytearray(), None, 0
-        if part.offset == len(self._data) and self.chunks is None:
-            self._data += part.data
-            self._retry_at = 0
-            if len(self._data) >= part.size:
-                self.chunks = msgpack.unpackb(self._data)
+        if self.chunks is not None:
+            return
+        if not self._data and not part.offset:
+            self.last, self._download.size = part.last, part.size
+        elif self._data and part.last != self.last:
+            self._data, self._download = bytearray(), Download(PROBE_AFTER)
+        self._data += b"".join(self._download.on_answer(now, part.offset, part.data))
+        if self._download.is_complete:
+            self.chunks = msgpack.unpackb(self._data)

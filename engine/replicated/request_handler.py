@@ -147,7 +147,7 @@ class ClassRequestHandler(QueryRequestHandler):
         the leader's connection. It is compared once that command is applied."""
         self._term_comparison: tuple[int, DigestComparison] | None = None
         self._needs_entry = False
-        self._offer: StateOffer | None = None
+        self._offers: dict[Link, StateOffer] = {}
         self._download: StateDownload | None = None
         self._repaired_at: int | None = None
         """Log index at which this replica's state was repaired, until a snapshot has saved the
@@ -289,8 +289,7 @@ class ClassRequestHandler(QueryRequestHandler):
         self._digest_at = now + DIGEST_INTERVAL
         if not self._is_running:
             self._queries.end_if_outdated()
-        if self._offer is not None and now > self._offer.expires_at:
-            self._offer = None
+        self._offers = {link: one for link, one in self._offers.items() if now <= one.expires_at}
         if self._logged_halt != machine.halt_reason:
             self._logged_halt = machine.halt_reason
             if machine.halt_reason:
@@ -340,12 +339,12 @@ class ClassRequestHandler(QueryRequestHandler):
         elif type(message) is GetClassState:
             if self._is_leader and not self._comparison.is_disputed:
                 with suppress(SnapshotPostponed):  # the follower asks again
-                    if self._offer is None or not message.offset:
-                        self._offer = StateOffer(machine, self.replica.applied_index, now)
-                    self.send(link, self._offer.part(message.offset, now))
+                    if link not in self._offers or not message.offset:
+                        self._offers[link] = StateOffer(machine, self.replica.applied_index, now)
+                    self.send(link, self._offers[link].part(message.offset, now))
         elif type(message) is ClassState:
             if self._download is not None:
-                self._download.add(message)
+                self._download.add(message, now)
                 self._on_digest_request(link, True, now)
         else:
             super().on_peer_message(link, message)
@@ -376,7 +375,7 @@ class ClassRequestHandler(QueryRequestHandler):
             if self._download is None:
                 self._download = StateDownload()
                 self._last.forget()
-            if (request := self._download.request_if_due(now)) is not None:
+            for request in self._download.due_requests(now):
                 self.send(leader, request)
 
     def _continue_repair(self) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from engine.kv.messages import StateDigest
 from engine.raft.membership import Membership, initial_configuration
-from engine.replicated.comparison import DigestComparison
+from engine.replicated.comparison import TRAIL_REPORTS, DigestComparison
 from engine.replicated.messages import CommandTrail, GetClassDigest
 
 
@@ -61,6 +61,15 @@ def test_leader_requests_every_digest_and_the_trail_of_a_follower_that_differs()
         (3, GetClassDigest(False)),
         (3, StateDigest(1, 2, MACHINE.digest)),
     ]
+
+
+def test_trail_is_requested_again_only_after_later_digests_have_arrived_without_it():
+    comparison, request = compared("--"), (3, StateDigest(1, 2, MACHINE.digest))
+    comparison.on_digest(MACHINE, 3, 2, ord("b"))
+    assert [request in [*comparison.requests(MACHINE)] for _ in range(50)] == [True] + [False] * 49
+    for _ in range(TRAIL_REPORTS):
+        comparison.on_digest(MACHINE, 3, 2, ord("b"))
+    assert request in comparison.requests(MACHINE)
 
 
 def test_only_a_majority_confirms_the_state():
