@@ -94,6 +94,14 @@ could not load it."""
 TAKES_LARGE_PARTS = 1 << 60
 """Flag in `FetchShard.number` that asks for the shard in large parts. A group sets it while it has
 room for them, a fast connection, and no client requests, which large parts would delay."""
+PARTS_AHEAD_MAX, AHEAD_UNIT = 31, 1 << 48
+"""`FetchShard.number` contains, as a multiple of `AHEAD_UNIT`, the number of parts after `position`
+that are already requested. The request is for the part after these."""
+SENDS_AHEAD = 1 << 31
+"""Flag in `ShardPart.copy` by which the sender says that it answers requests for parts ahead."""
+PROBE, PROBE_SINCE = 1 << 53, 1 << 62
+"""Flag in `FetchShard.number`, and the value of `since`, in a probe (see `engine.transfer`). No
+group has adopted that configuration, so a leader answers with `WAIT`."""
 
 
 def level_flags(level: int) -> int:
@@ -120,6 +128,11 @@ class FetchShard(Record):
     copy: int
     position: int
     digest: int | None
+
+
+def parts_ahead(request: FetchShard) -> int:
+    """Return how many parts lie between a request's position and the part that it asks for."""
+    return request.number // AHEAD_UNIT & PARTS_AHEAD_MAX
 
 
 @register_message(185)

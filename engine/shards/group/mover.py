@@ -8,10 +8,14 @@ in `GroupState`, so a new leader continues from there. Its work, which never wai
 * hand over shards to their new owners: a snapshot first, then the entries since; when the new owner
   has almost all of them, freeze the shard and send the rest
 * ask the new owners of frozen shards whether they have stored them, and delete the copies here
+
+Parts are requested as `engine.transfer` describes: several at a time, and again only if they are
+known to be lost.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 
 from engine.kv.messages import Configuration
@@ -20,6 +24,7 @@ from engine.sansio import SECOND, Link, Nanos, earliest, peer
 from engine.shards.group.follower import POLL_INTERVAL, ControllerFollower, Send
 from engine.shards.group.group_state import GroupState
 from engine.shards.group.log_commands import (
+    SNAPSHOT_CHUNK,
     AdoptConfiguration,
     DeleteShard,
     FreezeShard,
@@ -30,12 +35,18 @@ from engine.shards.group.log_commands import (
     item_bytes,
 )
 from engine.shards.group.shard_copy import ShardCopy
+from engine.shards.group.shard_fetch import PartRequest, ShardFetch
 from engine.shards.messages import (
     ABANDONED,
+    AHEAD_UNIT,
     ELSEWHERE,
     NOT_LEADER,
     PART,
+    PARTS_AHEAD_MAX,
     PENDING,
+    PROBE,
+    PROBE_SINCE,
+    SENDS_AHEAD,
     SUPERSEDED,
     TAKES_LARGE_PARTS,
     WAIT,
@@ -47,15 +58,17 @@ from engine.shards.messages import (
     TakeoverStates,
     items_checksum,
     level_flags,
+    parts_ahead,
 )
+from engine.transfer import Window
 
 RETRY_INTERVAL: Nanos = SECOND // 50
 """Delay before a request about a shard move is repeated, after the other group could not answer it.
 """
 RESPONSE_TIMEOUT: Nanos = SECOND // 5
+"""Time without an answer about a part of a shard after which the next replica is asked."""
 DOUBLINGS_MAX = 3
-"""Maximal number of times that the timeout for fetching a part of a shard from another group
-(`RESPONSE_TIMEOUT`) is doubled after unanswered requests."""
+"""Maximal number of times that `RESPONSE_TIMEOUT` is doubled while no part arrives."""
 FETCHES_MAX = 4
 """Maximal number of shards that a group fetches from other groups at the same time."""
 PART_BYTES = 1 << 17
@@ -69,8 +82,8 @@ QUIET_AFTER: Nanos = SECOND // 5
 """Time without client requests after which a group counts as quiet, and may move shards in larger
 parts."""
 LOADS_MAX = 4
-"""Maximal number of received parts of a shard that may be waiting to be committed and applied. At
-this number, the leader stops requesting further parts."""
+"""Number of received parts of a shard that may be waiting to be committed and applied. Beyond it,
+the leader requests only small parts, and only as many as a long round trip needs."""
 OVERRUNS_MAX = 8
 """Number of times that a shard's transfer may fall behind the clients' writes to that shard. After
 that, the group stops serving the shard for the rest of the transfer, since the copy would otherwise
@@ -81,61 +94,6 @@ part."""
 MOVES_MAX = 1024
 """Maximum number of shard moves about which one `GetTakeovers` request asks the new owner whether
 it has stored the shard."""
-
-
-class ShardFetch:
-    """Progress of this leader in fetching one shard from another group: which group and replica to
-    ask next, and when. `number` identifies the pending request to the replica at `address`, and is
-    0 if there is none."""
-
-    __slots__ = (
-        "address",
-        "ahead",
-        "asked_at",
-        "candidate",
-        "failures",
-        "group",
-        "is_fast",
-        "leader",
-        "loads",
-        "next_at",
-        "number",
-        "server",
-        "since",
-        "timeouts",
-    )
-
-    def __init__(self, since: int) -> None:
-        self.since = since
-        self.candidate = self.server = self.timeouts = self.number = self.group = 0
-        self.failures = 0
-        """Number of requests in a row that `group` could not answer."""
-        self.address = self.leader = ""
-        self.next_at: Nanos = 0
-        self.asked_at: Nanos = 0
-        self.is_fast = False
-        """True if the last part of the shard arrived so quickly that a large part would arrive
-        within the timeout too."""
-        self.loads = 0
-        """Number of parts of the shard that have been received, but not yet committed and
-        applied."""
-        self.ahead: tuple[int, int] | None = None
-        """(Transfer ID, number of items received) with which to request the next part of the shard,
-        before the parts already received have been applied. None if the next request must wait
-        until they are."""
-
-    @property
-    def must_wait(self) -> bool:
-        """Return whether the next part of the shard cannot be requested until an earlier part has
-        been applied."""
-        return self.loads >= (1 if self.ahead is None else LOADS_MAX)
-
-    def try_next_server(self) -> None:
-        self.server, self.failures, self.leader = self.server + 1, self.failures + 1, ""
-        self.is_fast = False
-
-    def try_next_group(self) -> None:
-        self.candidate, self.failures, self.leader = self.candidate + 1, 0, ""
 
 
 class ShardMover:
@@ -163,6 +121,8 @@ class ShardMover:
         self.has_room: Callable[[int], bool] = lambda size: True
         """Returns whether the group can store this many more bytes without reaching the share of
         its quota at which it stops receiving shards."""
+        self.admits_part: Callable[[int], bool] = lambda shard: True
+        """Returns whether the quota leaves room for a further part of this shard's snapshot."""
         self._requests = -1
         self._quiet_at: Nanos = 0
         self._now: Nanos = 0
@@ -172,6 +132,8 @@ class ShardMover:
         self.follower = ControllerFollower(state, identity, send, self._propose)
         self._fetches: dict[int, ShardFetch] = {}
         self._active: set[int] = set()
+        self._windows: defaultdict[int, Window] = defaultdict(Window)
+        """Number of parts to keep between request and application, for each sending group."""
         self._number = 0
         self._copies: dict[int, ShardCopy] = {}
         self._copy_number = 0
@@ -200,7 +162,7 @@ class ShardMover:
 
     def _schedule(self) -> None:
         active = [self._fetches[shard] for shard in self._active]
-        times = [self.follower.poll_at, *[fetch.next_at for fetch in active if not fetch.must_wait]]
+        times = [self.follower.poll_at, *[one.next_at for one in active if not _must_wait(one)]]
         if self._state.frozen:
             times.append(self._check_at)
         self.next_wakeup = earliest(*times)
@@ -242,10 +204,13 @@ class ShardMover:
         fetch, arriving = self._fetches.get(command.shard), self._state.arriving.get(command.shard)
         if fetch is None or fetch.since != command.since or not fetch.loads:
             return
-        fetch.loads -= 1
+        request = fetch.loads.pop(0)
         end = command.copy, command.position + len(command.items)
         if arriving is None or (arriving.copy, arriving.position) != end or not arriving.position:
-            fetch.ahead, fetch.number, fetch.next_at = None, 0, self._now + pause
+            fetch.ahead, fetch.awaited, fetch.next_at = None, "", self._now + pause
+            fetch.requests.clear()
+        else:
+            self._windows[request.group].on_answer(self._now - request.asked_at, request.in_flight)
 
     def on_applied(self, command: LogCommand) -> None:
         """Continue the shard moves, or the polling of the controller, that were waiting for this
@@ -257,9 +222,10 @@ class ShardMover:
             self._end_load(command, POLL_INTERVAL)
         elif isinstance(command, FreezeShard):
             copy = self._copies.get(command.shard)
-            if copy is not None and copy.waiting is not None:
-                waiting, copy.waiting = copy.waiting, None
-                self._on_fetch(*waiting)
+            if copy is not None:
+                waiting, copy.waiting = copy.waiting, []
+                for link, request in waiting:
+                    self._on_fetch(link, request)
             self._check_at = self._now + RETRY_INTERVAL
         elif isinstance(command, DeleteShard | ResumeShard):
             self._drop_copy(command.shard)
@@ -282,8 +248,9 @@ class ShardMover:
         Requests that were sent before the connection was open are lost."""
         self._now = now
         for fetch in self._fetches.values():
-            if fetch.number and fetch.address == address:
-                fetch.number, fetch.next_at = 0, now
+            if fetch.awaited == address:
+                fetch.next_at = now
+            fetch.forget(address)
         if address in self.follower.controllers:
             self.follower.poll_at = now
         self._check_at = now
@@ -309,6 +276,8 @@ class ShardMover:
             if shard not in arriving or arriving[shard].since != fetch.since:
                 del self._fetches[shard]
                 self._active.discard(shard)
+        if not arriving:
+            self._windows.clear()
         if len(self._active) < min(len(arriving), FETCHES_MAX):
             for shard in arriving.keys() - self._fetches.keys():
                 self._fetches[shard] = ShardFetch(arriving[shard].since)
@@ -319,13 +288,19 @@ class ShardMover:
             self._active.update(idle[: FETCHES_MAX - len(self._active)])
         for shard in sorted(self._active):
             fetch = self._fetches[shard]
-            if not fetch.must_wait and self._now >= fetch.next_at:
-                self._request_part(shard, fetch)
+            if not _must_wait(fetch) and self._now >= fetch.next_at:
+                self._ask_next(shard, fetch)
+            while self._may_request_ahead(fetch):
+                if not fetch.requests:
+                    fetch.awaited, fetch.next_at = fetch.leader, self._now + RESPONSE_TIMEOUT
+                self._request_part(shard, fetch, fetch.leader)
+                fetch.promised = max(fetch.promised, len(fetch.requests) - 1)
 
-    def _request_part(self, shard: int, fetch: ShardFetch) -> None:
+    def _ask_next(self, shard: int, fetch: ShardFetch) -> None:
+        """Choose a replica, and request a part from it. If it already has a request, or the part
+        would not fit the quota, send it a probe instead."""
         state = self._state
-        arriving = state.arriving[shard]
-        if fetch.number:  # the last request had no response
+        if fetch.awaited:
             fetch.try_next_server()
             fetch.timeouts += 1
             self._yield_turn(shard)
@@ -333,24 +308,67 @@ class ShardMover:
         fetch.next_at = self._now + (RESPONSE_TIMEOUT << min(fetch.timeouts, DOUBLINGS_MAX))
         if not candidates:
             return  # the only copy is frozen here, until it is clear that it is the latest
+        fetch.lacks_room = fetch.lacks_room and not self.admits_part(shard)
+        if fetch.lacks_room:
+            self._probe(shard, fetch.group, fetch.leader, 0)  # so that the sender keeps its copy
+            self._yield_turn(shard)
+            return
         if fetch.failures and fetch.failures >= len(state.endpoints[fetch.group].peers):
             fetch.try_next_group()  # one that is down may never have held the shard
         fetch.group = candidates[fetch.candidate % len(candidates)]
         endpoints = state.endpoints[fetch.group].peers
-        server = fetch.leader or (endpoints[fetch.server % len(endpoints)] if endpoints else "")
+        if not (fetch.leader or endpoints):
+            fetch.try_next_server()
+            return
+        server = fetch.awaited = fetch.leader or endpoints[fetch.server % len(endpoints)]
+        if numbers := fetch.numbers_at(server):
+            self._probe(shard, fetch.group, server, numbers[-1])
+        else:
+            self._request_part(shard, fetch, server)
+
+    def _probe(self, shard: int, group: int, server: str, after: int) -> None:
+        """Send a probe that follows the request with the number `after`."""
+        probe = FetchShard(after | PROBE, self._state.group, shard, PROBE_SINCE, 0, 0, None)
+        self._ask(group, server, probe)
+
+    def _may_request_ahead(self, fetch: ShardFetch) -> bool:
+        """Return whether to request a further part from the replica that sent the last one."""
+        if fetch.ahead is None or not fetch.ahead[0] & SENDS_AHEAD or not fetch.is_confirmed:
+            return False
+        if not fetch.leader or len(fetch.numbers_at(fetch.leader)) < len(fetch.requests):
+            return False
+        if self._in_flight_from(fetch.group) >= self._windows[fetch.group].size:
+            return False
+        limit = LOADS_MAX if self._takes_large_parts(fetch) else PARTS_AHEAD_MAX
+        return 0 < fetch.in_flight < limit and self._has_ample_room()
+
+    def _in_flight_from(self, group: int) -> int:
+        active = [self._fetches[shard] for shard in self._active]
+        return sum([fetch.in_flight for fetch in active if fetch.group == group])
+
+    def _has_ample_room(self) -> bool:
+        """Return whether the group has room for the most bytes that can be in flight."""
+        return self.has_room(FETCHES_MAX * LOADS_MAX * LARGE_PART_FACTOR * self._part_bytes)
+
+    def _takes_large_parts(self, fetch: ShardFetch) -> bool:
+        return self._is_quiet() and fetch.is_fast and self._has_ample_room()
+
+    def _request_part(self, shard: int, fetch: ShardFetch, server: str) -> None:
+        state, arriving = self._state, self._state.arriving[shard]
         self._number += 1
-        fetch.number = self._number | level_flags(state.format_level)
-        large_bytes = FETCHES_MAX * LOADS_MAX * LARGE_PART_FACTOR * self._part_bytes
-        if self._is_quiet() and fetch.is_fast and self.has_room(large_bytes):
-            fetch.number |= TAKES_LARGE_PARTS
-        digest = arriving.machine.digest if arriving.loader.complete and not fetch.loads else None
+        skipped = len(fetch.numbers_at(server))
+        number = self._number | level_flags(state.format_level) | skipped * AHEAD_UNIT
+        if self._takes_large_parts(fetch):
+            number |= TAKES_LARGE_PARTS
+        is_loaded = arriving.loader.complete and not fetch.loads and not skipped
+        digest = arriving.machine.digest if is_loaded else None
         position = (
             fetch.ahead if fetch.loads and fetch.ahead else (arriving.copy, arriving.position)
         )
-        request = FetchShard(fetch.number, state.group, shard, fetch.since, *position, digest)
-        fetch.address, fetch.asked_at = server, self._now
-        if server:
-            self._ask(fetch.group, server, request)
+        count = self._in_flight_from(fetch.group) + 1
+        fetch.requests[number] = PartRequest(server, fetch.group, fetch.candidate, self._now, count)
+        request = FetchShard(number, state.group, shard, fetch.since, *position, digest)
+        self._ask(fetch.group, server, request)
 
     def source_of(self, shard: int) -> int:
         """Return the group from which a shard was last requested, or 0."""
@@ -358,30 +376,69 @@ class ShardMover:
 
     def _yield_turn(self, shard: int) -> None:
         """Pause the fetching of a shard that makes no progress, if other shards are waiting for
-        their turn."""
-        if len(self._state.arriving) > FETCHES_MAX:
+        their turn. A part that may be under way gets more time, or a slow link would soon carry
+        parts of all shards at once."""
+        fetch = self._fetches[shard]
+        is_slow = fetch.requests and fetch.timeouts <= (DOUBLINGS_MAX if fetch.is_confirmed else 1)
+        if len(self._state.arriving) > FETCHES_MAX and not is_slow:
             self._active.discard(shard)
 
     def _on_part(self, part: ShardPart) -> None:
-        fetch, arriving = self._fetches.get(part.shard), self._state.arriving.get(part.shard)
-        if fetch is None or arriving is None or part.number != fetch.number:
+        fetch, number = self._fetches.get(part.shard), part.number & ~PROBE
+        if fetch is None or number not in fetch.requests or part.shard not in self._state.arriving:
             return
         if part.checksum != items_checksum(part.items):
             return  # it is requested again, like a lost one
-        fetch.number, fetch.next_at = 0, self._now + RETRY_INTERVAL
-        if part.status == PART:
-            fetch.loads += 1
-            fetch.next_at, fetch.timeouts, fetch.failures = self._now, 0, 0
-            size, took = sum(map(item_bytes, part.items)), self._now - fetch.asked_at
-            fetch.is_fast = took * LARGE_PART_FACTOR * self._part_bytes < size * RESPONSE_TIMEOUT
-            end = part.copy, part.position + len(part.items)
-            fetch.ahead = end if part.digest is None else None
-            content = part.copy, part.position, part.items, part.digest
-            self._commands.append(LoadShard(0, part.shard, fetch.since, *content))
-            self._wake_now()
+        request = fetch.requests[number]
+        self._wake_now()
+        if part.status == PART and number == fetch.numbers_at(request.address)[0]:
+            del fetch.requests[number]
+            self._load(fetch, request, part)
             return
-        if part.status == NOT_LEADER and part.leader not in ("", fetch.address):
+        is_awaited = fetch.awaited in (request.address, "")
+        fetch.forget(request.address)
+        if part.status == PART or (part.status == WAIT and part.number & PROBE):
+            self._continue_with(fetch, request)  # an earlier request, or its answer, was lost
+        elif is_awaited or not fetch.requests:
+            self._on_refusal(fetch, request, part)
+
+    def _continue_with(self, fetch: ShardFetch, request: PartRequest) -> None:
+        """End the search for the shard at the replica that has answered `request`."""
+        fetch.requests = {n: fetch.requests[n] for n in fetch.numbers_at(request.address)}
+        fetch.leader, fetch.group = request.address, request.group
+        fetch.candidate, fetch.failures = request.candidate, 0
+        fetch.awaited = request.address if fetch.requests else ""
+        fetch.next_at = self._now + (RESPONSE_TIMEOUT if fetch.requests else 0)
+
+    def _load(self, fetch: ShardFetch, request: PartRequest, part: ShardPart) -> None:
+        """Propose a received part to the log, unless the quota forbids that. The last part and the
+        entries after the snapshot are always accepted: the shard may be frozen by then."""
+        has_snapshot = any(time == SNAPSHOT_CHUNK for time, _ in part.items)
+        may_drop = has_snapshot and part.digest is None and not fetch.promised
+        fetch.lacks_room = may_drop and not self.admits_part(part.shard)
+        if fetch.lacks_room or part.digest is not None:
+            fetch.requests.clear()
+        self._continue_with(fetch, request)
+        if fetch.lacks_room:
+            return
+        fetch.loads.append(request)
+        fetch.timeouts, fetch.is_confirmed, fetch.promised = 0, True, max(0, fetch.promised - 1)
+        for other in [self._fetches[shard] for shard in self._active]:
+            if other.numbers_at(request.address):  # its parts have waited behind this one
+                other.timeouts = 0
+        size, took = sum(map(item_bytes, part.items)), self._now - request.asked_at
+        fetch.is_fast |= took * LARGE_PART_FACTOR * self._part_bytes < size * RESPONSE_TIMEOUT
+        end = part.copy, part.position + len(part.items)
+        fetch.ahead = end if part.digest is None else None
+        content = part.copy, part.position, part.items, part.digest
+        self._commands.append(LoadShard(0, part.shard, fetch.since, *content))
+
+    def _on_refusal(self, fetch: ShardFetch, request: PartRequest, part: ShardPart) -> None:
+        fetch.awaited, fetch.next_at = "", self._now + RETRY_INTERVAL
+        fetch.is_confirmed = False
+        if part.status == NOT_LEADER and part.leader not in ("", request.address):
             fetch.leader, fetch.next_at = part.leader, self._now
+            fetch.is_confirmed = bool(fetch.numbers_at(part.leader))
         elif part.status in (NOT_LEADER, WAIT):
             fetch.try_next_server()
         elif part.status == ELSEWHERE:
@@ -390,7 +447,6 @@ class ShardMover:
                 fetch.next_at = self._now  # all others are asked before the first one again
         if part.status != NOT_LEADER:
             self._yield_turn(part.shard)
-        self._wake_now()
 
     # --- shards that other groups take over -------------------------------------------------------
 
@@ -403,7 +459,9 @@ class ShardMover:
         frozen, served = state.frozen.get(shard), state.serving.get(shard)
         if not 0 <= shard < state.shard_count:
             return
-        if request.since > state.configuration.number:
+        if request.number & PROBE:
+            self._on_probe(link, request)
+        elif request.since > state.configuration.number:
             self._refuse(link, request, WAIT)
         elif frozen is not None and (frozen.group, frozen.since) == receiver:
             # The shard's format level rose just before it was frozen.
@@ -428,50 +486,65 @@ class ShardMover:
     def _refuse(self, link: Link, request: FetchShard, status: int) -> None:
         self._send(link, ShardPart(request.number, request.shard, status))
 
+    def _on_probe(self, link: Link, probe: FetchShard) -> None:
+        """Answer a probe, unless it would overtake requests that wait for the shard to freeze."""
+        copy = self._copies.get(probe.shard)
+        if copy is not None and copy.receiver[0] == probe.group:
+            copy.used_at = self._now
+            if copy.waiting:
+                self._freeze(probe.shard, copy)
+                return
+        self._refuse(link, probe, WAIT)
+
+    def _freeze(self, shard: int, copy: ShardCopy) -> None:
+        group, since = copy.receiver
+        self._propose(FreezeShard(0, shard, since, group))
+
     def _send_part(self, link: Link, request: FetchShard, machine: KvStateMachine) -> None:
-        """Send the next part of a shard to its new owner. A repeated request gets the previous part
-        again. A request for any other position restarts the transfer from the beginning.
+        """Send the requested part of a shard to its new owner. A request for a position that the
+        copy has not kept restarts the transfer from the beginning.
 
         If only the last part is left, or the transfer cannot catch up with the clients' writes,
         first propose to stop serving the shard, and answer once that is applied.
         """
-        shard, position = request.shard, (request.copy, request.position)
+        shard, is_ahead = request.shard, parts_ahead(request) > 0
         copy = self._copies.get(shard)
         if (
             copy is None
             or copy.machine is not machine
             or copy.receiver != (request.group, request.since)
-            or position not in (copy.last_request, copy.next_request)
+            or (index := copy.index_for(request)) is None
         ):
-            copy = self._start_copy(request, machine)
+            if is_ahead:
+                self._refuse(link, request, WAIT)
+                return
+            copy, index = self._start_copy(request, machine), 0
         copy.used_at = self._now
-        if copy.last_part is not None and position == copy.last_request:
-            self._send(link, copy.last_part._replace(number=request.number))
+        if not is_ahead:
+            copy.waiting.clear()  # the receiver has given up its earlier requests
+        if index in copy.kept:
+            self._send(link, copy.kept[index]._replace(number=request.number))
+            return
+        if copy.is_complete and is_ahead:
             return
         is_frozen = shard in self._state.frozen
-        cannot_catch_up = not is_frozen and copy.overruns >= OVERRUNS_MAX
+        must_freeze = not is_frozen and (copy.overruns >= OVERRUNS_MAX or bool(copy.waiting))
         is_large = self._is_quiet() and request.number & TAKES_LARGE_PARTS
         size = self._part_bytes * (LARGE_PART_FACTOR if is_large else 1)
-        is_complete = not cannot_catch_up and copy.read(size)
-        if cannot_catch_up or (is_complete and not is_frozen):
-            copy.waiting = link, request
-            self._propose(FreezeShard(0, shard, request.since, request.group))
+        is_complete = not must_freeze and copy.read(size)
+        if must_freeze or (is_complete and not is_frozen):
+            copy.waiting = [*copy.waiting[:PARTS_AHEAD_MAX], (link, request)]
+            self._freeze(shard, copy)
             return
-        digest = machine.digest if is_complete else None
-        items = copy.take_items()
-        content = copy.number, copy.position, items, digest
-        part = ShardPart(request.number, shard, PART, *content, checksum=items_checksum(items))
-        copy.position += len(part.items)
-        copy.last_part, copy.last_request = part, position
-        copy.next_request = copy.number, copy.position
-        self._send(link, part)
+        part = copy.add_part(shard, machine.digest if is_complete else None)
+        self._send(link, part._replace(number=request.number))
 
     def _start_copy(self, request: FetchShard, machine: KvStateMachine) -> ShardCopy:
         """Start a new transfer of a shard to its new owner. The transfer's number contains the Raft
         term, so it is greater than any number that an earlier leader has used."""
         self._drop_copy(request.shard)
         self._copy_number += 1
-        copy = ShardCopy(self._term << 32 | self._copy_number, request, machine)
+        copy = ShardCopy(self._term << 32 | SENDS_AHEAD | self._copy_number, request, machine)
         self._copies[request.shard] = copy
         served = self._state.serving.get(request.shard)
         if served is not None:
@@ -516,6 +589,11 @@ class ShardMover:
                 continue
             command = ResumeShard if takeover == ABANDONED else DeleteShard
             self._propose(command(0, shard, since))
+
+
+def _must_wait(fetch: ShardFetch) -> bool:
+    """Return whether no request can be sent until an earlier part has been applied."""
+    return not fetch.requests and len(fetch.loads) >= (1 if fetch.ahead is None else LOADS_MAX)
 
 
 def _can_load(request: FetchShard, machine: KvStateMachine) -> bool:

@@ -41,7 +41,6 @@ from engine.shards.group.conversion import Conversion, GroupIdentity, sharding_r
 from engine.shards.group.group_snapshot import encode_group, read_snapshot
 from engine.shards.group.group_state import REFUSED, GroupState, split_store
 from engine.shards.group.log_commands import (
-    SNAPSHOT_CHUNK,
     AdoptConfiguration,
     EnableSharding,
     LoadShard,
@@ -431,9 +430,7 @@ class ShardRequestHandler(ControllerRequestHandler):
             self._old_locks.on_message(link, message)
         elif isinstance(message, (Addressed, FetchShard, GetTakeovers)):
             self._on_group_request(state, link, group_answers.accepted_request(state, message))
-        elif self._mover is not None and (
-            type(message) is not ShardPart or self._has_room_for(message)
-        ):
+        elif self._mover is not None:
             self._mover.on_message(self.replica.environment.now(), link, message)
             self._log_refusal(state.group, self._mover.follower.refusal)
 
@@ -448,20 +445,6 @@ class ShardRequestHandler(ControllerRequestHandler):
             membership, leader = self.replica.raft.membership, self.replica.raft.leader
             address = membership.links[leader].principal if leader in membership.links else ""
             self.send(link, ShardPart(request.number, request.shard, NOT_LEADER, leader=address))
-
-    def _has_room_for(self, part: ShardPart) -> bool:
-        """Return whether the quota allows this group to accept the next part of an arriving shard.
-        A dropped part is requested again, like a lost one.
-
-        The final part and the log entries that follow the shard's snapshot are always accepted,
-        since the sender may have stopped serving the shard by then.
-        """
-        has_snapshot = any(time == SNAPSHOT_CHUNK for time, _ in part.items)
-        return (
-            not has_snapshot
-            or part.digest is not None
-            or self.admission.admits_shard_part(part.shard)
-        )
 
     def periodic_events(self, now: Nanos) -> list[RaftEvent]:
         events = ControllerRequestHandler.periodic_events(self, now)
@@ -493,6 +476,7 @@ class ShardRequestHandler(ControllerRequestHandler):
             )
             self._mover.follower.listed_controllers = self.listed_controllers
             self._mover.has_room = self._has_room
+            self._mover.admits_part = self.admission.admits_shard_part
         proposed = self._mover.step(now)
         if now >= self._old_locks.due_at:
             proposed += self._old_locks.step(now)

@@ -8,7 +8,7 @@ from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import Link, Nanos
 from engine.shards.group.held_shards import Tap
 from engine.shards.group.log_commands import SNAPSHOT_CHUNK, ShardItem, item_bytes
-from engine.shards.messages import FetchShard, ShardPart
+from engine.shards.messages import PART, FetchShard, ShardPart, items_checksum, parts_ahead
 
 CATCH_UP_BYTES_MAX = 2 << 20
 """Maximal number of bytes by which one part of a shard transfer is enlarged, so that the transfer
@@ -25,16 +25,14 @@ class ShardCopy:
         self.tap: Tap = []
         self.position = 0
         """Number of items, that is snapshot chunks and log entries, that have been sent so far."""
-        self.last_part: ShardPart | None = None
-        """Part of the shard that was sent last. It is sent again if the receiver repeats its
-        request."""
-        self.last_request: tuple[int, int] | None = None
-        self.next_request = request.copy, request.position
-        """(Transfer number, position) that the receiver is expected to request next. `last_request`
-        is the pair that it requested last."""
-        self.waiting: tuple[Link, FetchShard] | None = None
-        """The new owner's request for the last part of the shard, with its connection; None if
-        there is none. It is answered once this group has stopped serving the shard."""
+        self.part_count, self.is_complete = 0, False
+        self.kept: dict[int, ShardPart] = {}
+        """Parts that the receiver may still lack, by index."""
+        self._indexes = {(request.copy, request.position): 0}
+        """Index of the part that begins at each (transfer number, position)."""
+        self.waiting: list[tuple[Link, FetchShard]] = []
+        """The new owner's requests from that for the last part of the shard on, each with its
+        connection. They are answered once this group has stopped serving the shard."""
         self.used_at: Nanos = 0
         self.overruns = 0
         """Number of times that clients wrote more than `CATCH_UP_BYTES_MAX` to the shard between
@@ -44,6 +42,16 @@ class ShardCopy:
         the transfer."""
         self._unsent: list[ShardItem] = []
         self._chunks: Iterator[bytes] | None = machine.export_chunks()
+
+    def index_for(self, request: FetchShard) -> int | None:
+        """Return the index of the requested part, or None if this copy does not have it any more.
+        Drop the parts that the request shows to have arrived."""
+        first = self._indexes.get((request.copy, request.position))
+        if first is None:
+            return None
+        self.kept = {index: part for index, part in self.kept.items() if index >= first}
+        index = first + parts_ahead(request)
+        return index if index in self.kept or index >= self.part_count else None
 
     def read(self, size: int) -> bool:
         """Collect about `size` bytes of snapshot chunks and log entries for the next part, and
@@ -74,9 +82,15 @@ class ShardCopy:
         self._backlog = len(self.tap)
         return self._chunks is None and not self.tap
 
-    def take_items(self) -> tuple[ShardItem, ...]:
+    def add_part(self, shard: int, digest: int | None) -> ShardPart:
+        """Make the next part from the items that `read` has collected, and return it."""
         items, self._unsent = tuple(self._unsent), []
-        return items
+        content = self.number, self.position, items, digest
+        part = ShardPart(0, shard, PART, *content, checksum=items_checksum(items))
+        self.kept[self.part_count], self.is_complete = part, digest is not None
+        self.position, self.part_count = self.position + len(items), self.part_count + 1
+        self._indexes.setdefault((self.number, self.position), self.part_count)
+        return part
 
     def close(self) -> None:
         """Abandon the shard's snapshot, so that the state machine stops preserving old records for

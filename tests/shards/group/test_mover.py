@@ -25,6 +25,7 @@ from engine.shards.group.mover import (
     FETCHES_MAX,
     LARGE_PART_FACTOR,
     LOADS_MAX,
+    OVERRUNS_MAX,
     RESPONSE_TIMEOUT,
     RETRY_INTERVAL,
     ShardMover,
@@ -33,6 +34,7 @@ from engine.shards.messages import (
     ABANDONED,
     NOT_LEADER,
     PART,
+    PARTS_AHEAD_MAX,
     TAKEN_OVER,
     FetchShard,
     GetTakeovers,
@@ -538,7 +540,7 @@ def test_move_ends_although_more_than_a_part_is_written_for_each(
             key = b"new %d" % len(expected)
             expected[key] = bytes(100)
             network.write(key, expected[key])
-        assert len(expected) < 1000, "the copy does not catch up"
+        assert len(expected) < 10 * PARTS_AHEAD_MAX * 2 * OVERRUNS_MAX, "the copy does not catch up"
 
     network.on_delivery = write_more
     network.join(2)

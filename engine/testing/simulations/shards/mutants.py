@@ -20,9 +20,10 @@ from engine.shards.group.follower import ControllerFollower
 from engine.shards.group.group_state import GroupState
 from engine.shards.group.held_shards import FrozenShard, ServedShard, apply_to_shard
 from engine.shards.group.log_commands import LoadShard
-from engine.shards.group.mover import ShardFetch, ShardMover
+from engine.shards.group.mover import ShardMover
 from engine.shards.group.request_handler import ShardRequestHandler
 from engine.shards.group.shard_copy import ShardCopy
+from engine.shards.group.shard_fetch import ShardFetch
 from engine.shards.group.shard_watchers import ShardWatchers
 from engine.shards.messages import (
     ABANDONED,
