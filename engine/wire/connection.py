@@ -36,8 +36,9 @@ class Connection:
 
     With `node` -1 the listener assigns a node number. `cluster` 0 accepts any cluster. `token` is
     the path of a token file or of keys (`engine.wire.keyring`), for TCP. With `context` None a new
-    ZeroMQ context is created. `listed_keys` is passed on to `CurveClient`. Raises RefusedError or
-    UsageError for a remote address without keys.
+    ZeroMQ context is created. `listed_keys` is passed on to `CurveClient`. If `address` is that of
+    a proxy, `name` is that of the server. Raises RefusedError or UsageError for a remote address
+    without keys.
     """
 
     immediate = True
@@ -50,6 +51,7 @@ class Connection:
         self,
         address: str,
         *,
+        name: str = "",
         role: str,
         node: int = -1,
         incarnation: int = 0,
@@ -67,7 +69,7 @@ class Connection:
         self._token: str | None = None
         self._curve: CurveClient | None = None
         if token is not None and address.startswith("tcp://"):
-            self._load_credentials(token, listed_keys)
+            self._load_credentials(token, name or address, listed_keys)
         self._link_number = 0
         self._trusted = self._token is None
         curve = self._curve
@@ -85,13 +87,16 @@ class Connection:
         )
         self._socket, self._frames = self._monitored.socket, self._monitored.frames
 
-    def _load_credentials(self, token: str, listed_keys: Callable[[], Iterable[str]]) -> None:
+    def _load_credentials(
+        self, token: str, server: str, listed_keys: Callable[[], Iterable[str]]
+    ) -> None:
         """Load the keys or the token at the path `token`, depending on whether it names keys or a
         token file."""
         if token_auth.is_keyring_path(token):
             from engine.wire.curve_client import CurveClient  # only needed with keys
 
-            self._curve = CurveClient(token, self.address, self._hello.role, listed_keys)
+            proxy = "" if server == self.address else self.address
+            self._curve = CurveClient(token, server, self._hello.role, listed_keys, proxy)
         else:
             self._token = token_auth.read_token(token)
 

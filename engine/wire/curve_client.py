@@ -48,17 +48,24 @@ class CurveClient:
     """Socket events that `on_socket_event` needs."""
 
     def __init__(
-        self, path: str, address: str, role: str, listed_keys: Callable[[], Iterable[str]] = tuple
+        self,
+        path: str,
+        address: str,
+        role: str,
+        listed_keys: Callable[[], Iterable[str]] = tuple,
+        proxy: str = "",
     ) -> None:
         """Load the keys at `path`. Raises EngineError if they are invalid, or if no key is known
         for a server at `address`.
 
         `listed_keys` returns further lists of allowed keys, as text, which authenticated servers
-        have sent to this client.
+        have sent to this client. `proxy` is the address that is dialled instead of `address`, if
+        any. A key may be listed for either.
         """
         check_curve_support()
         self.keyring = Keyring(path)
         self.address, self.role, self._listed_keys = address, role, listed_keys
+        self._addresses = (address, proxy) if proxy else (address,)
         self.server: Allowed | None = None
         """The server's entry in the list of allowed keys, or None until the server is
         authenticated."""
@@ -75,10 +82,14 @@ class CurveClient:
         that the local list has revoked, or given another role, is not taken from those lists.
         """
         allowed = self.keyring.allowed
-        servers = {entry.key: entry for entry in allowed.servers_at(self.address, self.role)}
+        servers = {
+            entry.key: entry
+            for address in self._addresses
+            for entry in allowed.servers_at(address, self.role)
+        }
         listed = [entry for text in self._listed_keys() for entry in _parse_listed(text)]
-        place = self.address.removeprefix("tcp://")
-        places = {place, place.rpartition(":")[0]}
+        places = {address.removeprefix("tcp://") for address in self._addresses}
+        places |= {place.rpartition(":")[0] for place in places}
         here = [entry for entry in listed if not entry.at or places.intersection(entry.at)]
         for entry in here or listed:  # an address that no entry has may be that of a proxy
             if (allowed.find(entry.key) or entry).role == "replica":

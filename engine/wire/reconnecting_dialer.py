@@ -50,7 +50,7 @@ class ReconnectingDialer(Connection):
     more_events = zmq.EVENT_CONNECTED
 
     def __init__(self, address: str, *, name: str = "", **identity: Any) -> None:
-        super().__init__(address, **identity)
+        super().__init__(address, name=name, **identity)
         self.peer = peer(name or address)
         self._expected_cluster = self.cluster
         self.last_error: EngineError | None = None

@@ -470,6 +470,20 @@ def test_server_key_is_accepted_only_at_its_address(people: KeyFolders, serve: S
             Dialer(service.address, role="client", token=people.path("client"))
 
 
+def test_server_key_behind_a_proxy_is_listed_for_the_server_or_the_proxy(
+    people: KeyFolders, serve: Serve
+) -> None:
+    service, name = serve(roles=("client",)), "tcp://127.0.0.2:1"
+    options = {"name": name, "role": "client", "token": people.path("client")}
+    for place in ("127.0.0.2:1", "127.0.0.2", "127.0.0.1"):
+        people.allow("client", n1=f"replica at={place}")
+        with Dialer(service.address, **options) as dialer:
+            dialer.connect(WATCHDOG)
+    people.allow("client", n1="replica at=127.0.0.2:2")
+    with pytest.raises(RefusedError, match=f"has no key for a server at {name}"):
+        Dialer(service.address, **options)
+
+
 def test_client_disconnects_from_revoked_server(people: KeyFolders, serve: Serve) -> None:
     service = serve(roles=("client",))
     with closing(

@@ -176,6 +176,18 @@ def test_key_that_is_listed_after_failed_handshakes_is_tried(tmp_path):
     assert client.server.key == new_key
 
 
+def test_client_finds_the_key_of_a_replica_that_it_reaches_at_another_address(tmp_path):
+    address = free_address()
+    with Cluster(tmp_path) as hosts:
+        assert engine("kv", "init", hosts.folder, "--hosts", address).code == 0
+        hosts.start_from_new_copy(1)
+        endpoint = parse_address(address).endpoints[1]
+        via = {endpoint: endpoint.replace("localhost", "127.0.0.1")}
+        assert via[endpoint] != endpoint
+        with Store(f"{hosts.folder}/client", timeout=WATCHDOG, via=via) as store:
+            assert store.put("key", "value")
+
+
 def test_client_behind_a_proxy_and_gateway_follow_replicas_that_were_started_by_hand(tmp_path):
     flags = "--redis", "0", "--segment-bytes", "65536"
     with ReplicaGroup(tmp_path, 1, spares=2, flags=flags, admin_seconds=WATCHDOG) as group:
