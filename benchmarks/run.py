@@ -29,6 +29,7 @@ MODULES = {
     "requests": "store.request_targets",
     "costs": "store.costs",
     "crowds": "store.crowds",
+    "locks": "store.locks",
     "gateway": "store.gateway",
     "queues": "store.queues",
     "shards": "store.shards",

@@ -195,7 +195,7 @@ def test_holder_is_shown_and_named_after_a_timeout(
     assert kv("lock", "job", "--wait", 0, "--value", "second") == (5, "", message)
     assert kv("lock", "job", "--holder", "--", "true").code == 2
     assert "is not a number of seconds" in kv("lock", "job", "--wait", "soon").err
-    assert kv("lock", "job", "--value", "x" * 1025).code == 2
+    assert kv("lock", "job", "--value", "x" * 1025, "--wait", 0).code == 5
 
 
 def test_name_of_a_lock_must_be_text(kv: InProcess) -> None:

@@ -19,14 +19,12 @@ from engine.kv.locks.fenced_protocol import (
     ABANDON_SECONDS,
     HOLDER_SECONDS,
     RENEW_BELOW_SHARE,
-    AwaitDeletion,
     LockLost,
     LockProtocol,
     NotAcquired,
-    Run,
-    Steps,
 )
 from engine.kv.locks.lock_keys import tagged_prefix
+from engine.kv.locks.steps import AwaitDeletion, Run, Steps
 from engine.runtime.forks import process_identity
 
 __all__ = [

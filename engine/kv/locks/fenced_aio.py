@@ -19,13 +19,11 @@ from engine.kv.aio import AsyncStore
 from engine.kv.client.connection_aio import wake
 from engine.kv.client.operations import KeyValue
 from engine.kv.locks.fenced_protocol import (
-    AwaitDeletion,
     LockLost,
     LockProtocol,
     NotAcquired,
-    Run,
-    Steps,
 )
+from engine.kv.locks.steps import AwaitDeletion, Run, Steps
 from engine.runtime.forks import process_identity
 
 __all__ = ["AsyncElection", "AsyncFencedLock", "LockLost", "NotAcquired"]

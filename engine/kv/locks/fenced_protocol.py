@@ -1,12 +1,11 @@
 """Protocol of the locks on the replicated store, without I/O: `fenced` and `fenced_aio` run it.
 
 A client that wants the lock creates its own key under the lock's name, with a lease (`lock_keys`).
-The oldest key holds the lock, and each other client watches the key before its own, so that no
-client is woken in vain. The *token* is the revision at which the key was created: it grows from
-holder to holder. The lease limits how long a dead holder blocks others; it cannot stop a slow
-holder from continuing. So the resource that the lock protects must refuse a token smaller than one
-it has seen (Gray and Cheriton, "Leases", 1989; Burrows, "The Chubby lock service", 2006, section
-2.4).
+The oldest key holds the lock, and each other client reads and watches only the key ahead of its own
+(`lock_queue`). The *token* is the revision at which the key was created: it grows from holder to
+holder. The lease limits how long a dead holder blocks others; it cannot stop a slow holder from
+continuing. So the resource that the lock protects must refuse a token smaller than one it has seen
+(Gray and Cheriton, "Leases", 1989; Burrows, "The Chubby lock service", 2006, section 2.4).
 
 In a sharded store all keys of a lock are in one shard, so that their revisions can be compared: the
 name is their hash tag. Where the store was sharded while locks were held, their *old keys* are
@@ -16,20 +15,22 @@ the lock's shard lists them (`engine.shards.group.old_locks`); if it cannot, all
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from contextlib import suppress
 from inspect import iscoroutinefunction
+from math import inf
 from time import monotonic
-from typing import Any, Protocol
+from typing import Protocol
 
 from engine.arguments import as_flag, as_seconds, invalid_argument
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, OutcomeUnknown, RefusedError
 from engine.kv import commands
 from engine.kv.client import operations
-from engine.kv.client.operations import KeyValue, Page, PreparedRequest, Text, in_shard_of
-from engine.kv.locks.lock_keys import is_lock_key, lock_key, lowest_lease_after, tagged_prefix
+from engine.kv.client.operations import KeyValue, Page, Text, in_shard_of
+from engine.kv.locks.lock_keys import is_lock_key, lock_key, tagged_prefix
+from engine.kv.locks.lock_queue import Entry, KeyRemoved, LockQueue, Place
+from engine.kv.locks.steps import AwaitDeletion, Run, Steps
 from engine.kv.state.event_history import Compacted
-from engine.record import Record
 from engine.runtime.forks import process_identity
 from engine.sansio import SECOND, to_nanos
 
@@ -40,14 +41,17 @@ LOST_BELOW_SHARE = 1 / 6
 left."""
 RETRY_SECONDS = 0.05
 """Pause after a renewal that has failed."""
-PAGE_KEYS = 1000
-"""Number of keys that one request reads while the keys of a lock's queue are collected. Other keys
-may share their prefix."""
+LEASES_MAX = 8
+"""Number of leases that one `acquire` tries, if the program's data has the keys that belong to
+them."""
 ABANDON_SECONDS = 10.0
 """Maximum time that `abandon` waits for the store."""
 HOLDER_SECONDS = 5.0
 """Maximum time spent on looking up who holds the lock, for the message of NotAcquired after a
 timeout."""
+HOLDER_QUEUE_MAX = 30
+"""Length of the longest queue whose holder that message names. Finding the holder reads the whole
+queue, which a crowd of waiters that give up must not do."""
 
 
 class LockLost(EngineError):
@@ -61,36 +65,12 @@ class NotAcquired(RefusedError):
     exit_code = 5
 
 
-class Run(Record):
-    """Instruction from the lock protocol to its driver: run `request`, with `seconds` as its
-    timeout, or with None the store's timeout."""
-
-    request: PreparedRequest
-    seconds: float | None = None
-
-
-class AwaitDeletion(Record):
-    """Instruction from the lock protocol to its driver: watch `key` after the revision `after`, for
-    at most `seconds`. The result is None if the key has changed, and otherwise the revision from
-    which to keep watching."""
-
-    key: bytes
-    after: int
-    seconds: float
-
-
 class AnyStore(Protocol):
     """The attributes that `LockProtocol` reads from a `Store` or an `AsyncStore`, which need no
     I/O."""
 
     @property
     def is_sharded(self) -> object: ...
-
-
-type Steps[T] = Generator[Run | AwaitDeletion, Any, T]
-"""Type of a generator that implements an operation of a lock without I/O. It yields `Run` and
-`AwaitDeletion` instructions. The driver sends back each result, or throws the EngineError into it.
-"""
 
 
 class Claim:
@@ -109,14 +89,6 @@ class Claim:
         self.has_ended = False
         """True once the store has confirmed that the lock is lost, so that renewals stop."""
         self.on_loss: list[Callable[[], object]] = []
-
-
-class Queue(Record):
-    """Keys of the clients that hold or await a lock, oldest first and without their values.
-    `revision` is that of the first page that was read."""
-
-    keys: list[KeyValue]
-    revision: int
 
 
 def _name_text(name: object) -> str:
@@ -224,112 +196,80 @@ class LockProtocol[S: AnyStore]:
         After any exception, the caller must run `_abandon`."""
         deadline = None if timeout is None else monotonic() + to_nanos(timeout) / SECOND
         yield from self.__repeat_release()
-        while True:
+        for _ in range(LEASES_MAX):
             began = monotonic()
             grant = in_shard_of(self._tagged_prefix, operations.lease_grant(self.ttl))
             lease, seconds = yield Run(grant)
             sharded = self.store.is_sharded
             prefix = self._tagged_prefix if sharded else self._plain_prefix
             claim.key, claim.expires_at = lock_key(prefix, lease), began + seconds
-            claim.lease = lease
+            claim.lease, queue = lease, LockQueue(prefix, self._tagged_prefix)
             try:
-                yield from self._join_queue(claim)
-                token = yield from self._wait_for_turn(prefix, claim, deadline)
-                while sharded and (old := (yield from self._find_old_key(None))):
-                    yield from self._wait_for_deletion(old[0].key, old[1], claim, deadline)
-                yield from self._renew_if_needed(claim)
-                if self.store.is_sharded == sharded:
-                    break
+                if (place := (yield from self._join_queue(queue, claim))) is not None:
+                    yield from self._wait_for_turn(queue, place, claim, deadline)
+                    while sharded and (old := (yield from self._find_old_key(None))):
+                        yield from self._wait_for_deletion(old, claim, deadline)
+                    yield from self._renew_if_needed(claim)
+                    if self.store.is_sharded == sharded:
+                        break
             except LockLost:
                 if self.store.is_sharded == sharded:
                     raise
-            yield from self._revoke_soon(claim)  # the store was sharded: there is another queue
+            # The key is in use, or the store was sharded and has another queue.
+            yield from self._revoke_soon(claim)
+        else:
+            raise RefusedError(
+                f"The lock {self.name} would overwrite the key {claim.key.decode()}: give the lock "
+                "a name that is no prefix of your keys."
+            )
         if self._own_claim() is not claim:
             raise LockLost(f"The lock {self.name} was released during the wait for it.")
-        claim.token = token
-        return token
+        claim.token = place.token
+        return place.token
 
-    def _join_queue(self, claim: Claim) -> Steps[None]:
-        """Create this client's key, which puts it at the end of the queue."""
+    def _join_queue(self, queue: LockQueue, claim: Claim) -> Steps[Place | None]:
         try:
-            yield Run(operations.put(claim.key, self.value, claim.lease))
+            return (yield from queue.join(claim.lease, self.value))
         except NotFoundError:
             raise LockLost(
                 f"The lease of the lock {self.name} ended before the store responded: use a ttl of "
                 f"more than {self.ttl:g} s."
             ) from None
 
-    def _read_queue(
-        self, prefix: bytes, shard: bytes | None, seconds: float | None
-    ) -> Steps[Queue]:
-        """Read the keys of all clients that hold or await the lock, under `prefix`. Only the shard
-        of the key `shard` is read, or with None all shards.
+    def _wait_for_turn(
+        self, queue: LockQueue, place: Place, claim: Claim, deadline: float | None
+    ) -> Steps[None]:
+        """Wait until this client's key is the oldest one."""
+        try:
+            ahead = yield from queue.first_ahead(place)
+            while ahead is not None:
+                yield from self._wait_for_deletion(ahead, claim, deadline)
+                ahead = yield from queue.ahead(place)
+        except KeyRemoved:
+            why = f"The lease of {self.name} ended during the wait for the lock."
+            raise LockLost(why) from None
 
-        The pages are read at different moments, but no key that exists throughout is missed.
-        """
-        start: bytes | None = lock_key(prefix, 1)
-        end, found, revisions = lock_key(prefix, commands.INTEGER_MAX + 1), [], []
-        while start is not None:
-            request = operations.page(start, end, PAGE_KEYS, commands.KEYS_ONLY)
-            page: Page = yield Run(in_shard_of(shard, request), seconds)
-            found += [row for row in page.found if is_lock_key(prefix, row)]
-            revisions.append(page.revision)
-            if not page.more:
-                break
-            start = yield from self._next_possible_key(prefix, page.found[-1].key, shard, seconds)
-        return Queue(sorted(found, key=lambda row: row.created), revisions[0])
-
-    def _next_possible_key(
-        self, prefix: bytes, last: bytes, shard: bytes | None, seconds: float | None
-    ) -> Steps[bytes | None]:
-        """Return the key after `last` at which to continue the search for the keys of the lock's
-        holder and waiters, or None if there can be no more. Each such key is `prefix` plus a lease
-        id. So listing the leases lets the search skip the program's own keys with the same prefix,
-        of which there may be millions."""
-        lowest = min(lowest_lease_after(prefix, last), commands.INTEGER_MAX - commands.AFTER_ID)
-        request = operations.leases_after(max(0, lowest - 1))
-        leases, more = yield Run(in_shard_of(shard, request), seconds)
-        if not leases and more is None:
-            return None
-        return max(commands.next_key(last), lock_key(prefix, leases[0].id if leases else more))
-
-    def _wait_for_turn(self, prefix: bytes, claim: Claim, deadline: float | None) -> Steps[int]:
-        """Wait until this client's key is the oldest one, and return its token."""
-        while True:
-            queue = yield from self._read_queue(prefix, self._tagged_prefix, None)
-            keys = [entry.key for entry in queue.keys]
-            if claim.key not in keys:
-                raise LockLost(f"The lease of {self.name} ended during the wait for the lock.")
-            if claim.key == keys[0]:
-                return queue.keys[0].created
-            predecessor = keys[keys.index(claim.key) - 1]
-            yield from self._wait_for_deletion(predecessor, queue.revision, claim, deadline)
-
-    def _find_old_key(self, seconds: float | None) -> Steps[tuple[KeyValue, int] | None]:
+    def _find_old_key(self, seconds: float | None) -> Steps[Entry | None]:
         """Look for clients that took or awaited this lock before the store was sharded. Return the
-        oldest such key, without its value, and the revision at which it was read; None if none is
-        left."""
+        oldest such key; None if none is left."""
         prefix = self._plain_prefix
         if prefix == self._tagged_prefix:
             return None
         listed = yield Run(in_shard_of(self._tagged_prefix, operations.old_lock_keys()), seconds)
         if listed is None:
-            queue = yield from self._read_queue(prefix, None, seconds)
-            return (queue.keys[0], queue.revision) if queue.keys else None
+            return (yield from LockQueue(prefix, None, seconds).oldest())
         found = []
         for key in listed:
             if key[:-16] == prefix:
                 page: Page = yield Run(operations.page(key, None, 0, commands.KEYS_ONLY), seconds)
-                found += [(row, page.revision) for row in page.found if is_lock_key(prefix, row)]
-        return min(found, key=lambda row: row[0].created, default=None)
+                found += [Entry(r, page.revision) for r in page.found if is_lock_key(prefix, r)]
+        return min(found, key=lambda entry: entry.row.created, default=None)
 
-    def _wait_for_deletion(
-        self, key: bytes, revision: int | None, claim: Claim, deadline: float | None
-    ) -> Steps[None]:
-        """Wait until `key`, that of the client ahead in the lock's queue, changes after `revision`.
-        Also return if the history no longer has the events since then. In both cases the caller
-        must check the queue again. Keep this client's lease alive meanwhile. Raises NotAcquired at
-        `deadline`."""
+    def _wait_for_deletion(self, ahead: Entry, claim: Claim, deadline: float | None) -> Steps[None]:
+        """Wait until the key of the client `ahead` changes. Also return if the history no longer
+        has the events since it was read. In both cases the caller must check the queue again. Keep
+        this client's lease alive meanwhile. Raises NotAcquired at `deadline`."""
+        revision: int | None = ahead.revision
         while revision is not None:
             seconds = self.ttl * (1 - RENEW_BELOW_SHARE)
             if deadline is not None:
@@ -338,34 +278,35 @@ class LockProtocol[S: AnyStore]:
                     raise NotAcquired(f"The lock {self.name} is held by {holder}.")
                 seconds = min(seconds, deadline - monotonic())
             try:
-                revision = yield AwaitDeletion(key, revision, seconds)
+                revision = yield AwaitDeletion(ahead.row.key, revision, seconds)
             except Compacted:
                 revision = None
             yield from self._renew_if_needed(claim)
 
     def _describe_holder(self, own: Claim) -> Steps[str]:
         """Describe the current holder by its value and token, for an error message. Return "others"
-        if the holder cannot be read, has no value, or is the caller's `own` attempt."""
+        if the queue is long, or the holder cannot be read, has no value, or is the caller's `own`
+        attempt."""
         with suppress(EngineError):
-            found = yield from self._holder(HOLDER_SECONDS)
+            found = yield from self._holder(HOLDER_SECONDS, HOLDER_QUEUE_MAX)
             if found is not None and found.value and found.key != own.key:
                 return f"{found.value[:200].decode(errors='replace')!r} with token {found.created}"
         return "others"
 
-    def _holder(self, seconds: float | None) -> Steps[KeyValue | None]:
-        while (first := (yield from self._first_key(seconds))) is not None:
-            if (found := (yield from self._read_key(first.key, first.lease, seconds))) is not None:
+    def _holder(self, seconds: float | None, keys_max: float = inf) -> Steps[KeyValue | None]:
+        while (first := (yield from self._first_key(seconds, keys_max))) is not None:
+            if found := (yield from self._read_key(first.row.key, first.row.lease, seconds)):
                 return found
         return None
 
-    def _first_key(self, seconds: float | None) -> Steps[KeyValue | None]:
+    def _first_key(self, seconds: float | None, keys_max: float) -> Steps[Entry | None]:
+        shard = self._tagged_prefix
         if not self.store.is_sharded:  # as far as is known before a response
-            queue = yield from self._read_queue(self._plain_prefix, self._tagged_prefix, seconds)
+            first = yield from LockQueue(self._plain_prefix, shard, seconds).oldest(keys_max)
         if self.store.is_sharded:
-            if old := (yield from self._find_old_key(seconds)):
-                return old[0]
-            queue = yield from self._read_queue(self._tagged_prefix, self._tagged_prefix, seconds)
-        return queue.keys[0] if queue.keys else None
+            old = yield from self._find_old_key(seconds)
+            first = old or (yield from LockQueue(shard, shard, seconds).oldest(keys_max))
+        return first
 
     def _read_key(self, key: bytes, lease: int, seconds: float | None) -> Steps[KeyValue | None]:
         """Read `key`, which belongs to a holder or waiter of the lock. Return None if it no longer

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from queue import SimpleQueue
 from time import monotonic
@@ -17,9 +18,10 @@ from kv.client_suite.test_forks import run_program
 from support import WATCHDOG, engine, eventually
 
 from engine.errors import RefusedError
+from engine.kv import commands
 from engine.kv.aio import AsyncStore
 from engine.kv.client import Store, operations
-from engine.kv.locks import fenced_protocol
+from engine.kv.locks import fenced_protocol, lock_queue
 from engine.kv.locks.fenced import FencedLock, LockLost, NotAcquired
 from engine.kv.locks.fenced_aio import AsyncElection, AsyncFencedLock
 
@@ -76,6 +78,53 @@ def test_tasks_hold_the_lock_one_after_the_other(deployment: Deployment, prefix:
 
     run(deployment, scenario)
     assert (tokens, len(set(tokens))) == (sorted(tokens), 10)
+
+
+class RowCounter:
+    """Store that records the number of keys in the answer to each read of a range."""
+
+    def __init__(self, store: Any) -> None:
+        self._store, self.rows = store, []
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._store, name)
+
+    def run(self, request: Any, seconds: float | None = None) -> Any:
+        def decode(answer: Any, attempts: int) -> Any:
+            if request.command[0] == commands.RANGE:
+                self.rows.append(len(answer[4]))
+            return request.decode(answer, attempts)
+
+        return self._store.run(request._replace(decode=decode), seconds)
+
+
+def test_crowd_of_tasks_reads_one_key_for_each_waiter(deployment: Deployment, tag: str) -> None:
+    async def contend(store: Any) -> None:
+        async with AsyncFencedLock(store, tag, ttl=LONG):
+            pass
+
+    async def scenario(store: AsyncStore) -> None:
+        counter = RowCounter(store)
+        await asyncio.gather(*[contend(counter) for _ in range(100)])
+        assert 0 < sum(counter.rows) <= 100 * lock_queue.NEIGHBOUR_KEYS
+
+    run(deployment, scenario)
+
+
+def test_queue_of_threads_reads_one_key_for_each_waiter(blocking_store: Store, tag: str) -> None:
+    counter = RowCounter(blocking_store)
+
+    def contend() -> None:
+        with FencedLock(counter, tag, ttl=LONG):
+            pass
+
+    with ThreadPoolExecutor(20) as pool, FencedLock(blocking_store, tag, ttl=LONG):
+        waiters = []
+        for _ in range(20):
+            waiters.append(pool.submit(contend))
+            eventually(lambda: blocking_store.count(f"{tag}/", f"{tag}0") > len(waiters))
+    assert [waiter.result() for waiter in waiters] == [None] * 20
+    assert counter.rows == [1] * 20
 
 
 @pytest.mark.parametrize("is_held", [False, True])

@@ -15,7 +15,7 @@ from kv.locks.test_lease_times import VirtualStore
 from engine.errors import UsageError
 from engine.kv.client import operations
 from engine.kv.client.store import Compacted, Event
-from engine.kv.locks import fenced_protocol
+from engine.kv.locks import lock_queue
 from engine.kv.locks.fenced import FencedLock, LockLost, NotAcquired
 from engine.kv.locks.signals import StoppedBySignal
 
@@ -35,7 +35,7 @@ def test_holder_is_found_among_any_keys(suffixes: set[str], lease: int, page_key
         store.run(operations.put(f"a/{suffix}", "data"))
     for _ in range(0x30):  # so that the keys of the lock overwrite none of these
         store.run(operations.lease_revoke(store.run(operations.lease_grant(LONG))[0]))
-    with mock.patch.object(fenced_protocol, "PAGE_KEYS", page_keys):
+    with mock.patch.object(lock_queue, "PAGE_KEYS", page_keys):
         first, second = [FencedLock(store, "a", ttl=LONG, value="me") for _ in range(2)]
         assert first.holder() is None
         token = first.acquire(0)
@@ -47,7 +47,7 @@ def test_holder_is_found_among_any_keys(suffixes: set[str], lease: int, page_key
 
 @pytest.mark.parametrize("form", ["%d", "%07d", "7%x"])
 def test_lock_does_not_read_all_data_under_its_name(form: str, monkeypatch) -> None:
-    monkeypatch.setattr(fenced_protocol, "PAGE_KEYS", 10)
+    monkeypatch.setattr(lock_queue, "PAGE_KEYS", 10)
     store = VirtualStore()
     for number in range(500):
         store.run(operations.put("users/" + form % number, "data"))
