@@ -11,10 +11,6 @@ from engine_cmd.flags import kv_parser, print_json
 from engine_cmd.kv.client_flags import connect, parse_flags
 from engine_cmd.kv.values import text_bytes
 
-VALUE_BYTES_MAX = 1024
-"""Maximum size of `--value`. It is small, so that the values of the holder and of all waiting
-clients fit into one response."""
-
 
 def lock(argv: list[str]) -> int:
     """hold a lock while a command runs, or show its holder"""
@@ -23,7 +19,9 @@ def lock(argv: list[str]) -> int:
         "Wait for a lock, run a command while it is held, and release it. The command finds the "
         "fencing token in ENGINE_LOCK_TOKEN, and signals to this process are passed on to it. If "
         "the lock's lease cannot be renewed, the command and its child processes get SIGTERM, and "
-        "then SIGKILL before the lease ends. Without a command, hold the lock until stdin ends.",
+        "then SIGKILL before the lease ends. They also end if this process is killed. Processes "
+        "that outlive the command are ended before the lock is released, unless they have left "
+        "its session. Without a command, hold the lock until stdin ends.",
     )
     help_text = (
         "ttl of the lock's lease: seconds for which a dead holder blocks others (default: 10)"
@@ -63,8 +61,6 @@ def _hold(flags: Namespace, command: list[str]) -> int:
     if flags.ttl <= 0:
         raise UsageError("The ttl of a lease is a positive number of seconds.")
     value = text_bytes(_this_process() if flags.value is None else flags.value)
-    if len(value) > VALUE_BYTES_MAX:
-        raise UsageError(f"--value has {len(value)} bytes, and the limit is {VALUE_BYTES_MAX}.")
     with LockHolder(command) as holder, connect(flags) as store:
         lock = FencedLock(store, flags.name, ttl=flags.ttl, value=value)
         try:

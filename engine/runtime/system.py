@@ -145,7 +145,7 @@ PARENT_IS_A_THREAD = IS_LINUX
 not only when the whole parent process ends."""
 _SIGKILL = 9
 _PR_SET_CHILD_SUBREAPER = 36
-_GUARD = ("/bin/sh", "-c", 'read -r line || kill -9 "$0" 2>/dev/null')
+_GUARD = ("/bin/sh", "-c", 'read -r line || kill -s KILL -- "-$0" 2>/dev/null')
 _has_pidfd: bool | None = None if IS_LINUX else False
 _death_signal = bytearray(1)
 
@@ -235,17 +235,22 @@ def guard_before_exec() -> Callable[[], None]:
 
 
 def guard_program(pid: int) -> Callable[[], None]:
-    """Have the child `pid`, which may run any program, killed if this process dies. Return a
-    function that cancels this; call it once, after the child has ended.
+    """Have the child `pid`, which leads a process group and may run any program, killed if this
+    process dies. Return a function that cancels this; call it once, after the child has ended.
 
-    On Linux there is nothing to do, because `guard_before_exec` has arranged the kill. On macOS a
-    helper shell reads from a pipe to this process, and kills the child if the pipe closes.
+    On Linux there is nothing to do, because `guard_before_exec` has arranged the kill.
     """
-    if IS_LINUX:
+    return (lambda: None) if IS_LINUX else guard_group(pid)
+
+
+def guard_group(group: int) -> Callable[[], None]:
+    """Have a process group killed if this process dies, and return a function that cancels this. A
+    helper shell reads from a pipe to this process, and kills the group if the pipe closes."""
+    if not os.path.exists(_GUARD[0]):  # as in a minimal container
         return lambda: None
     theirs, ours = os.pipe()
     stdin = [(os.POSIX_SPAWN_DUP2, theirs, 0)]
-    guard = os.posix_spawn(_GUARD[0], [*_GUARD, str(pid)], {}, file_actions=stdin, setpgroup=0)
+    guard = os.posix_spawn(_GUARD[0], [*_GUARD, str(group)], {}, file_actions=stdin, setpgroup=0)
 
     def release() -> None:
         os.write(ours, b"\n")

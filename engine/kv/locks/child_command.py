@@ -6,19 +6,16 @@ import os
 import signal
 import stat
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NoReturn
 
 from engine.closeable import Closeable
 from engine.errors import UsageError
-from engine.kv.locks.signals import FORWARDED_SIGNALS, SignalQueue
-from engine.runtime.system import (
-    guard_before_exec,
-    guard_program,
-    signal_group,
-)
+from engine.kv.locks.command_keeper import REPORT, keep, kill_family, signal_family
+from engine.kv.locks.signals import SignalQueue
+from engine.runtime.system import guard_before_exec, signal_group
 from engine.storage.files import OpenFile
 
-_HANDLED_SIGNALS = {*FORWARDED_SIGNALS, signal.SIGTSTP, signal.SIGCONT, signal.SIGCHLD}
 _IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
 
 
@@ -26,7 +23,8 @@ class ChildCommand(Closeable):
     """Child process for a command. It is forked at once, but runs the command only after `start`.
 
     The fork comes early because this process starts threads later, and a child forked then could
-    need a lock that one of them held. The command is killed if this process is killed.
+    need a lock that one of them held. Its parent is a keeper (`command_keeper`), which kills the
+    command and all its descendants if this process is killed.
     """
 
     def __init__(self, arguments: Sequence[str], signals: SignalQueue, terminal: Terminal) -> None:
@@ -35,25 +33,38 @@ class ChildCommand(Closeable):
         """The exit code, negative for a signal, once the process has ended."""
         self.stopped_by = 0
         """The signal that has stopped the process, as Ctrl-Z does; 0 while it is not stopped."""
-        self._request_kill = guard_before_exec()
+        self._request_kill, holder = guard_before_exec(), os.getpid()
         start_fd, self._start_pipe = os.pipe()
         self._failure_pipe, failure_fd = os.pipe()
-        # Signals are blocked until the child has the default handlers.
-        mask_before = signal.pthread_sigmask(signal.SIG_BLOCK, _HANDLED_SIGNALS)
-        self.pid = os.fork()
-        if self.pid == 0:
+        self.fd, report_fd = os.pipe()
+        """`fd` becomes readable when `poll` has a change to report."""
+        mask_before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+
+        def start_command() -> int:
             os.close(self._start_pipe)
-            signals.restore_in_child()
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask_before)
-            self._exec(start_fd, failure_fd, terminal)
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask_before)
-        os.close(start_fd)
-        os.close(failure_fd)
-        self._release_guard = guard_program(self.pid)
+            os.close(self.fd)
+            if (pid := os.fork()) == 0:
+                signals.restore_in_child()
+                signal.pthread_sigmask(signal.SIG_SETMASK, mask_before)
+                self._exec(start_fd, failure_fd, terminal)
+            os.close(failure_fd)
+            os.close(start_fd)
+            with suppress(OSError):
+                os.setpgid(pid, pid)  # the child does it too, and either may be first
+            return pid
+
         try:
-            os.setpgid(self.pid, self.pid)  # the child does it too, and either may be first
-        except OSError:
-            pass
+            if (keeper := os.fork()) == 0:
+                keep(holder, report_fd, start_command)
+            for fd in (start_fd, failure_fd, report_fd):
+                os.close(fd)
+            report = os.read(self.fd, REPORT.size)
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask_before)
+        if not report:
+            raise UsageError(f"{self.arguments[0]!a} cannot be run: no process can be started.")
+        self._keeper, (self.pid,) = keeper, REPORT.unpack(report)
+        os.set_blocking(self.fd, False)
 
     def _exec(self, start_fd: int, failure_fd: int, terminal: Terminal) -> NoReturn:
         """Wait for `start` in the child process, and run the command there."""
@@ -88,16 +99,19 @@ class ChildCommand(Closeable):
         last call and still is, return the signal that stopped it; otherwise 0."""
         new_stop = 0
         while self.code is None:
-            pid, status = os.waitpid(self.pid, os.WNOHANG | os.WUNTRACED | os.WCONTINUED)
-            if not pid:
+            try:
+                report = os.read(self.fd, REPORT.size)
+            except BlockingIOError:
                 break
+            # Without a report the keeper was killed, and Linux kills the command with it.
+            status = REPORT.unpack(report)[0] if report else signal.SIGKILL
             if os.WIFSTOPPED(status):
                 self.stopped_by = os.WSTOPSIG(status)
             elif os.WIFCONTINUED(status):
                 self.stopped_by = 0
             else:
-                self.code = os.waitstatus_to_exitcode(status)
-            new_stop = self.stopped_by if self.code is None else 0
+                self.code, self.stopped_by = os.waitstatus_to_exitcode(status), 0
+            new_stop = self.stopped_by
         return new_stop
 
     def check_started(self) -> None:
@@ -110,16 +124,26 @@ class ChildCommand(Closeable):
     def send_signal(self, number: int) -> bool:
         """Send a signal to the command's process group. Return False if the group is empty, or
         belongs to another user."""
+        if number == signal.SIGCONT:  # the keeper's report comes later
+            self.stopped_by = 0
         return signal_group(self.pid, number)
 
+    def signal_all(self, number: int, *, spares_daemons: bool = False) -> bool:
+        """Send a signal to the command and all its descendants; see `signal_family`."""
+        return signal_family(self._keeper, self.pid, number, spares_daemons=spares_daemons)
+
+    def kill_all(self, *, spares_daemons: bool = False) -> None:
+        """Kill the command and all its descendants, and wait until they are gone."""
+        kill_family(self._keeper, self.pid, spares_daemons=spares_daemons)
+
     def close(self) -> None:
-        """Kill the child's process group unless the child has already ended, and close the
-        pipes."""
-        os.close(self._start_pipe)
-        os.close(self._failure_pipe)
-        if self.code is None and self.send_signal(signal.SIGKILL):
-            os.waitpid(self.pid, 0)
-        self._release_guard()
+        """Kill the command with its descendants unless it has ended, and end the keeper."""
+        if self.code is None:
+            self.kill_all()
+        os.kill(self._keeper, signal.SIGKILL)
+        os.waitpid(self._keeper, 0)
+        for fd in (self._start_pipe, self._failure_pipe, self.fd):
+            os.close(fd)
 
 
 # --- the controlling terminal and its foreground process group ------------------------------------

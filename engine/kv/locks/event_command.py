@@ -14,7 +14,7 @@ from engine.kv.client.watches.watch import Event
 from engine.kv.locks.signals import FORWARDED_SIGNALS, SignalQueue, StoppedBySignal
 from engine.runtime.system import (
     guard_before_exec,
-    guard_program,
+    guard_group,
     signal_group,
     unnamed_file,
 )
@@ -43,11 +43,11 @@ class EventCommand:
         """Run the command for one event, and return its exit code. `after` is the revision from
         which a later watch would continue, and is passed in ENGINE_WATCH_AFTER.
 
-        Signals are passed on, and raise `StoppedBySignal` once the command has ended. The command
-        is killed if this process is killed. Raises UsageError.
+        Signals are passed on, and raise `StoppedBySignal` once the command has ended. The command's
+        process group is killed if this process is killed. Raises UsageError.
         """
         process = self._start(event, after)
-        release_guard, stopped_by = guard_program(process.pid), 0
+        release_guard, stopped_by = guard_group(process.pid), 0
         while process.poll() is None:
             signals.wait(())
             for number in signals.take_arrived():

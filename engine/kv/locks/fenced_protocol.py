@@ -28,7 +28,7 @@ from engine.kv import commands
 from engine.kv.client import operations
 from engine.kv.client.operations import KeyValue, Page, Text, in_shard_of
 from engine.kv.locks.lock_keys import is_lock_key, lock_key, tagged_prefix
-from engine.kv.locks.lock_queue import Entry, KeyRemoved, LockQueue, Place
+from engine.kv.locks.lock_queue import KeyRemoved, LockQueue, Place, SeenKey
 from engine.kv.locks.steps import AwaitDeletion, Run, Steps
 from engine.kv.state.event_history import Compacted
 from engine.runtime.forks import process_identity
@@ -249,7 +249,7 @@ class LockProtocol[S: AnyStore]:
             why = f"The lease of {self.name} ended during the wait for the lock."
             raise LockLost(why) from None
 
-    def _find_old_key(self, seconds: float | None) -> Steps[Entry | None]:
+    def _find_old_key(self, seconds: float | None) -> Steps[SeenKey | None]:
         """Look for clients that took or awaited this lock before the store was sharded. Return the
         oldest such key; None if none is left."""
         prefix = self._plain_prefix
@@ -262,10 +262,12 @@ class LockProtocol[S: AnyStore]:
         for key in listed:
             if key[:-16] == prefix:
                 page: Page = yield Run(operations.page(key, None, 0, commands.KEYS_ONLY), seconds)
-                found += [Entry(r, page.revision) for r in page.found if is_lock_key(prefix, r)]
+                found += [SeenKey(r, page.revision) for r in page.found if is_lock_key(prefix, r)]
         return min(found, key=lambda entry: entry.row.created, default=None)
 
-    def _wait_for_deletion(self, ahead: Entry, claim: Claim, deadline: float | None) -> Steps[None]:
+    def _wait_for_deletion(
+        self, ahead: SeenKey, claim: Claim, deadline: float | None
+    ) -> Steps[None]:
         """Wait until the key of the client `ahead` changes. Also return if the history no longer
         has the events since it was read. In both cases the caller must check the queue again. Keep
         this client's lease alive meanwhile. Raises NotAcquired at `deadline`."""
@@ -299,7 +301,7 @@ class LockProtocol[S: AnyStore]:
                 return found
         return None
 
-    def _first_key(self, seconds: float | None, keys_max: float) -> Steps[Entry | None]:
+    def _first_key(self, seconds: float | None, keys_max: float) -> Steps[SeenKey | None]:
         shard = self._tagged_prefix
         if not self.store.is_sharded:  # as far as is known before a response
             first = yield from LockQueue(self._plain_prefix, shard, seconds).oldest(keys_max)

@@ -30,7 +30,7 @@ PAGE_KEYS = 1000
 """Maximum size of a page. Each page of a search is four times as large as the one before."""
 
 
-class Entry(Record):
+class SeenKey(Record):
     """Key of a holder or waiter, without its value, and a revision at which it existed."""
 
     row: KeyValue
@@ -42,7 +42,7 @@ class Place(Record):
 
     key: bytes
     token: int
-    ahead: Entry | None
+    ahead: SeenKey | None
     """Newest neighbour that was in the queue when the client joined, if any."""
     has_keys_below: bool
     overtakers: tuple[bytes, bytes] | None
@@ -53,7 +53,7 @@ class KeyRemoved(Exception):
     """A waiter's key is no longer in the queue."""
 
 
-def _created(entry: Entry) -> int:
+def _created(entry: SeenKey) -> int:
     return entry.row.created
 
 
@@ -92,13 +92,13 @@ class LockQueue:
         ahead = max(neighbours, key=_created, default=None)
         return Place(key, txn.revision, ahead, below.total > 0, overtakers)
 
-    def first_ahead(self, place: Place) -> Steps[Entry | None]:
+    def first_ahead(self, place: Place) -> Steps[SeenKey | None]:
         """Return the first key for which a client that has just joined has to wait, if any."""
         if place.ahead is None and place.has_keys_below:
             return (yield from self.ahead(place))
         return place.ahead or (yield from self._overtaker(place))
 
-    def ahead(self, place: Place) -> Steps[Entry | None]:
+    def ahead(self, place: Place) -> Steps[SeenKey | None]:
         """Return the nearest key that is older than that of `place`; None if the client holds the
         lock. Raises KeyRemoved."""
         end, size = next_key(place.key), NEIGHBOUR_KEYS
@@ -115,25 +115,25 @@ class LockQueue:
             entries = self._entries(page)
         return max(older, key=_created) if older else (yield from self._overtaker(place))
 
-    def oldest(self, keys_max: float = inf) -> Steps[Entry | None]:
+    def oldest(self, keys_max: float = inf) -> Steps[SeenKey | None]:
         """Return the holder's key; None if the queue is empty, or longer than `keys_max`. Any key
         may be the oldest, so this reads the whole queue."""
         entries = yield from self._search(self._start, self._end, keys_max)
         return min(entries, key=_created, default=None) if len(entries) <= keys_max else None
 
-    def _overtaker(self, place: Place) -> Steps[Entry | None]:
+    def _overtaker(self, place: Place) -> Steps[SeenKey | None]:
         if place.overtakers is None:
             return None
         return (yield from self._newest_older(*place.overtakers, place.token))
 
-    def _newest_older(self, start: bytes, end: bytes, token: int) -> Steps[Entry | None]:
+    def _newest_older(self, start: bytes, end: bytes, token: int) -> Steps[SeenKey | None]:
         entries = yield from self._search(start, end, inf)
         return max([one for one in entries if _created(one) < token], key=_created, default=None)
 
-    def _search(self, start: bytes, end: bytes, keys_max: float) -> Steps[list[Entry]]:
+    def _search(self, start: bytes, end: bytes, keys_max: float) -> Steps[list[SeenKey]]:
         """Read the queue's keys in a range, and stop early if there are more than `keys_max`. The
         pages are read at different moments, but no key that exists throughout is missed."""
-        found: list[Entry] = []
+        found: list[SeenKey] = []
         size = FIRST_PAGE_KEYS
         while start < end and len(found) <= keys_max:
             page = yield from self._page(start, end, size)
@@ -159,8 +159,8 @@ class LockQueue:
         page: Page = yield self._run(request)
         return page
 
-    def _entries(self, page: Page) -> list[Entry]:
-        return [Entry(row, page.revision) for row in page.found if is_lock_key(self._prefix, row)]
+    def _entries(self, page: Page) -> list[SeenKey]:
+        return [SeenKey(row, page.revision) for row in page.found if is_lock_key(self._prefix, row)]
 
     def _run(self, request: PreparedRequest) -> Run:
         return Run(in_shard_of(self._shard, request), self._seconds)

@@ -14,6 +14,7 @@ from engine.kv.locks.child_command import ChildCommand, Terminal, is_piped
 from engine.kv.locks.fenced import FencedLock, LockLost
 from engine.kv.locks.lease_renewal import LeaseRenewer
 from engine.kv.locks.signals import FORWARDED_SIGNALS, SignalQueue, StoppedBySignal
+from engine.terminal import print_notice
 
 TERM_SHARE = 1 / 3
 """If renewals keep failing, the command gets SIGTERM when only this fraction of the lease's ttl is
@@ -22,7 +23,10 @@ KILL_SHARE = 1 / 6
 """If renewals keep failing, the command gets SIGKILL when only this fraction of the lease's ttl is
 left, so that it ends before the lease."""
 POLL_SECONDS = 0.02
-"""Interval for checking whether the rest of a process group has ended, which no signal reports."""
+"""Interval for checking whether a command's descendants have ended, which no signal reports."""
+TERM_AFTER_SECONDS, KILL_AFTER_SECONDS = 1.0, 6.0
+"""Times after the end of a command at which its remaining descendants get SIGTERM and SIGKILL. The
+first lets a filter of the command's output finish."""
 
 STDOUT = 1
 
@@ -92,6 +96,15 @@ def signal_due(left: float, ttl: float) -> int:
     return signal.SIGTERM if left <= ttl * TERM_SHARE else 0
 
 
+def _is_foreign(pid: int) -> bool:
+    """Return whether a process runs, and this one may not signal it."""
+    try:
+        os.kill(pid, 0)
+    except OSError as error:
+        return isinstance(error, PermissionError)
+    return False
+
+
 class LockedCommand:
     """A command that runs while a lock is held.
 
@@ -135,6 +148,9 @@ class LockedCommand:
                         self._run_once()
                 self._end_remaining()
                 has_terminal = self._terminal_lent
+            except Exception:
+                command.kill_all()  # before the caller releases the lock
+                raise
             finally:
                 self._take_terminal()
         if self._lease_signal:
@@ -149,7 +165,7 @@ class LockedCommand:
 
     def _run_once(self) -> None:
         """Wait for a signal, the result of a lease renewal or a timeout, and handle it."""
-        ready = self._signals.wait((self._renewer.fd,), self._wait_seconds())
+        ready = self._signals.wait((self._renewer.fd, self._command.fd), self._wait_seconds())
         if self._renewer.fd in ready:
             self._renewer.clear()
         for number in self._signals.take_arrived():
@@ -190,27 +206,32 @@ class LockedCommand:
     def _signal_lost_lease(self, number: int) -> None:
         """Send SIGTERM or SIGKILL because the lease was not renewed."""
         self._lease_signal = number
-        if self._command.send_signal(number) or number != signal.SIGKILL:
-            return
-        self._command.poll()
-        if self._command.code is None:
+        self._command.signal_all(number)
+        if number == signal.SIGKILL and _is_foreign(self._command.pid):
             raise LockLost(
                 f"The lock {self._lock.name} is lost, and process {self._command.pid}, which runs "
                 "under it, cannot be killed: it belongs to another user."
             )
 
     def _end_remaining(self) -> None:
-        """If the command was signalled because its lease was not renewed, wait for the other
-        processes of its group, and kill them before the lease ends.
-
-        After a normal end of the command, such processes are left running, without the lock.
-        """
-        while (
-            self._lease_signal and self._command.send_signal(0) and (number := self._signal_due())
-        ):
-            if number == signal.SIGKILL:
-                self._command.send_signal(number)
+        """End the descendants that have outlived the command, while the lock is still held. Daemons
+        are left running, unless the command was signalled because its lease was not renewed."""
+        command, ended_at = self._command, monotonic()
+        is_terminated = bool(self._lease_signal)
+        spares_daemons = not is_terminated
+        while command.signal_all(0, spares_daemons=spares_daemons):
+            due, waited = self._signal_due(), monotonic() - ended_at
+            if due == signal.SIGKILL or (not due and waited >= KILL_AFTER_SECONDS):
+                command.kill_all(spares_daemons=spares_daemons)
                 return
+            if not is_terminated and (due or waited >= TERM_AFTER_SECONDS):
+                is_terminated = True
+                command.signal_all(signal.SIGTERM, spares_daemons=True)
+                if command.code == 0:
+                    print_notice(
+                        f"{command.arguments[0]!a} has left processes running, which end with the "
+                        "lock: wait for them in the command, or start them with `setsid`."
+                    )
             self._signals.wait((), POLL_SECONDS)
             self._signals.take_arrived()
 

@@ -7,7 +7,9 @@ import re
 import signal
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import psutil
 import pytest
@@ -46,6 +48,11 @@ while True:
 """A command that cleans up until something is written to the pipe `go` in its folder."""
 TWO = "sleep 1000; exit 0"
 """Two processes: a shell that waits for its child."""
+MAIN = "from engine_cmd.main import main; main()"
+OURS = re.compile("engine_cmd|^engine: keeper")
+ESCAPING = "trap '' TERM HUP; sleep 1000 & (timeout 1000 sleep 1000 &); (setsid sleep 1000 &); wait"
+"""Five processes, among them orphans in another process group and in another session."""
+needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux adopts orphans")
 
 
 @pytest.fixture(autouse=True)
@@ -73,7 +80,7 @@ def running(lock: Program, count: int = 2) -> list[psutil.Process]:
     def found() -> list[psutil.Process]:
         assert lock.running, lock.stderr()
         try:
-            own = [one for one in lock.family() if "engine_cmd" not in " ".join(one.cmdline())]
+            own = [one for one in lock.family() if not OURS.search(" ".join(one.cmdline()))]
         except psutil.NoSuchProcess:  # it has ended since it was listed
             return []
         return own if len(own) == count else []
@@ -160,23 +167,94 @@ def test_signal_ends_wait_for_lock(start: Start, store: Store) -> None:
     assert "".join(lock.stderr() for lock in (holder, *locks.values())) == ""
 
 
-def test_background_process_outlives_command(start: Start, store: Store) -> None:
-    """The lock is released when the command itself has ended, as a shell continues then."""
-    lock = start("kv", "lock", "left", *LONG, "--", "sh", "-c", "sleep 1000 & echo $!")
+# --- the descendants of the command --------------------------------------------------------------
+
+
+def sleepers(lock: Program) -> list[psutil.Process]:
+    """Return the processes of `ESCAPING`, once all have started."""
+
+    def found() -> list[psutil.Process]:
+        processes = running(lock, 5)
+        with suppress(psutil.NoSuchProcess):
+            if [one.name() for one in processes].count("sleep") == 3:
+                return processes
+        return []
+
+    return eventually(found, description="the descendants")
+
+
+@needs_linux
+def test_lock_is_held_until_the_background_processes_have_ended(
+    start: Start, store: Store, folder: Path
+) -> None:
+    script = 'timeout 1000 "$@" & read line <"$0"'
+    os.mkfifo(end := folder / "end")
+    words = "sh", "-c", script, end, sys.executable, "-c", CLEANS, folder
+    patient = "from engine.kv.locks import locked_command as c; c.KILL_AFTER_SECONDS = 1e6\n"
+    lock = start("kv", "lock", "left", *LONG, "--", *words, code=patient + MAIN)
+    eventually(lambda: lock.stdout() == "runs\n", description="the command")
+    processes = running(lock, 3)
+    end.write_text("\n")
+    eventually(lambda: "cleans" in lock.stdout(), description="SIGTERM")
+    assert holders(store, "left") == 1
+    (folder / "go").write_text("cleaned")
     assert lock.wait() == 0
-    left = psutil.Process(int(lock.stdout()))
-    assert not all_exited([left])
-    assert holders(store, "left") == 0
-    left.kill()
-    eventually(lambda: all_exited([left]), description="it to end")
+    assert (all_exited(processes), holders(store, "left")) == (True, 0)
+    assert "'sh' has left processes running" in lock.stderr()
 
 
-def test_command_dies_with_killed_holder(start: Start) -> None:
-    if os.uname().sysname != "Linux":
-        pytest.skip("only Linux notifies a process of its parent's death")
-    lock = start("kv", "lock", "killed", *LONG, "--", "sleep", "1000")
-    processes = running(lock, 1)
-    lock.kill()
+@needs_linux
+def test_only_a_daemon_outlives_the_command(start: Start) -> None:
+    hasty = "from engine.kv.locks import locked_command as c; c.KILL_AFTER_SECONDS = 0\n"
+    lock = start("kv", "lock", "daemon", *LONG, "--", "sh", "-c", ESCAPING, code=hasty + MAIN)
+    shell, *others = sorted(sleepers(lock), key=lambda one: one.name() != "sh")
+    (daemon,) = [one for one in others if os.getsid(one.pid) == one.pid]
+    shell.kill()
+    try:
+        assert lock.wait() == 128 + signal.SIGKILL
+        assert list(filter(is_running, others)) == [daemon]
+    finally:
+        daemon.kill()
+    eventually(lambda: all_exited([daemon]), description="it to end")
+
+
+@needs_linux
+@pytest.mark.parametrize("kill", [os.kill, os.killpg], ids=["process", "job"])
+def test_descendants_die_with_killed_holder(start: Start, store: Store, kill: Any) -> None:
+    name = f"killed/{kill.__name__}"
+    leader = "import os; os.getpgrp() == os.getpid() or os.setpgid(0, 0)\n"
+    lock = start("kv", "lock", name, *LONG, "--", "sh", "-c", ESCAPING, code=leader + MAIN)
+    sleepers(lock)
+    family = lock.family()
+    kill(lock.pid, signal.SIGKILL)
+    eventually(lambda: all_exited(family), description="the command and its keeper to end")
+    assert holders(store, name) == 1
+
+
+@needs_linux
+def test_lost_lock_kills_descendants_outside_of_the_group(start: Start, store: Store) -> None:
+    lock = start("kv", "lock", "escape", *LONG, "--", "sh", "-c", ESCAPING)
+    processes = sleepers(lock)
+    (key,) = store.prefix("escape/")
+    store.run(operations.lease_revoke(key.lease))
+    lock.process.send_signal(signal.SIGCONT)  # starts a renewal
+    assert lock.wait() == 1
+    assert all_exited(processes)
+
+
+def test_killed_keeper_ends_the_command(start: Start, store: Store) -> None:
+    lock = start("kv", "lock", "keeper", *LONG, "--", "sh", "-c", TWO)
+    processes = running(lock)
+    psutil.Process(lock.pid).children()[0].kill()
+    assert lock.wait() == 128 + signal.SIGKILL
+    assert (all_exited(processes), holders(store, "keeper")) == (True, 0)
+
+
+def test_process_group_of_a_watch_dies_with_it(start: Start, store: Store) -> None:
+    after = store.put("watched", "") - 1
+    watch = start("kv", "watch", "watched", "--after", after, "--", "sh", "-c", TWO)
+    processes = running(watch, 3)  # with the shell that guards them
+    watch.process.kill()
     eventually(lambda: all_exited(processes), description="the command to end")
 
 
@@ -240,7 +318,7 @@ class Lock:
         if "early" in os.listdir(folder):
             os.kill(os.getpid(), signal.SIGTERM)
         if "forked" in os.listdir(folder):
-            psutil.Process().children()[0].terminate()
+            psutil.Process().children(recursive=True)[-1].terminate()
         return 5
     @property
     def until(self):
