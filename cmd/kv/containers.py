@@ -13,7 +13,7 @@ from engine.kv.client.members import Content
 from engine.kv.client.operations import KeyValue
 from engine.kv.client.reads import row_of
 from engine.kv.client.store import Store
-from engine.terminal import data_writer, print_notice
+from engine.terminal import data_writer
 from engine_cmd.flags import print_json
 from engine_cmd.kv.client_flags import key_value_json
 
@@ -46,9 +46,6 @@ def read_container(
 def print_container(flags: Namespace, found: Content) -> int:
     """Print the members of a container, and return the exit code."""
     kind = found.row.kind
-    if not found.is_consistent:
-        warning = f"the {kind} changed while it was read, so its members are of different moments"
-        print_notice(f"warning: {warning}.")
     if flags.json:
         print_json(key_value_json(found.row) | members_to_json(kind, found.rows) | {"error": None})
     else:

@@ -6,6 +6,7 @@ import re
 import sys
 from argparse import Namespace
 from collections.abc import Iterable, Iterator
+from contextlib import ExitStack
 from itertools import chain
 from typing import TYPE_CHECKING
 
@@ -148,7 +149,7 @@ def range_(argv: list[str]) -> int:
 
     start = text_bytes(flags.start)
     end = prefix_end(start) if flags.prefix else text_bytes(flags.end)
-    with connect(flags) as store:
+    with connect(flags) as store, ExitStack() as stack:
         pages = store.pages(
             start,
             end,
@@ -159,6 +160,7 @@ def range_(argv: list[str]) -> int:
             after=None if flags.after is None else text_bytes(flags.after),
             revision=flags.revision,
         )
+        stack.callback(pages.close)  # ends the scan while the store is still connected
         if flags.count:
             count = next(pages).total
             print_result(flags, {"count": count}, str(count))
@@ -231,8 +233,6 @@ def _print_pages_json(store: Store, pages: Iterator[Page], *, keys_only: bool) -
     first page is part of that object."""
     import json
 
-    from engine.kv.client.shard_operations import earlier_revision
-
     def as_json(value: object) -> str:
         return printable_json(json.dumps(value, ensure_ascii=False))
 
@@ -241,8 +241,7 @@ def _print_pages_json(store: Store, pages: Iterator[Page], *, keys_only: bool) -
     print_data('{"keys": [', end="")
     try:
         for page in chain([first], pages):
-            # With --local, a later page may come from a replica that lags further behind.
-            revision, more = earlier_revision(revision, page.revision), page.more
+            more = page.more
             rows = [key_value_json(found) for found in page.found]
             if keys_only:
                 for row in rows:

@@ -7,7 +7,7 @@ import re
 import sys
 from argparse import Namespace
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 from engine.errors import EngineError, RefusedError, UsageError
 from engine.kv.store_files import store_files
@@ -21,13 +21,8 @@ EXPORT_HELP = """\
 Write keys and values with their expiry, as JSON lines or as commands for Redis 7:
   engine kv export --format redis | redis-cli --pipe
 The export shows the keys as of one revision, which is printed; `watch --after REVISION` reports all
-later changes. If the store discards that revision during the export, the remaining keys are
-exported with their current values, and a warning is printed. The same happens to a hash, list, set,
-sorted set or stream that changes before it is read.
-
-With --json, `consistent` is false in both cases. Keys whose lease ends during the export are left
-out. A large hash, list, set, sorted set or stream takes several lines, and must fit into the memory
-of this command.
+later changes. A large hash, list, set, sorted set or stream takes several lines, and must fit into
+the memory of this command.
 """
 IMPORT_HELP = """\
 Write the keys of `engine kv export`, one JSON object per line; other keys stay as they are:
@@ -60,14 +55,6 @@ SOURCE_CHANGED = (
     "the latest changes; stop its writers, and import again."
 )
 OMISSIONS_IN_JSON_MAX = 1000
-NOT_CONSISTENT = (
-    "engine: warning: the first revision of the export could not be read until its end, so its "
-    "keys are of different moments; `engine kv backup` always copies a single one."
-)
-CHANGED_CONTAINERS = (
-    "engine: warning: {:,} of the containers changed during the export, and were read as they were "
-    "then; `engine kv backup` always copies a single moment."
-)
 
 
 def export(argv: list[str]) -> int:
@@ -106,23 +93,18 @@ def export(argv: list[str]) -> int:
             chunks = keys.chunks(CommandFormatter())
         else:
             chunks = keys.chunks()
-        if file is None:
-            _print_chunks(chunks)
-        else:
-            file.write(_gzip(chunks) if flags.file.endswith(".gz") else chunks)
-    if not keys.is_consistent:
-        print_progress(NOT_CONSISTENT)
-    if keys.changed_containers:
-        print_progress(CHANGED_CONTAINERS.format(keys.changed_containers))
-    is_consistent = keys.is_consistent and not keys.changed_containers
+        with closing(chunks):  # ends the scan while the store is still connected
+            if file is None:
+                _print_chunks(chunks)
+            else:
+                file.write(_gzip(chunks) if flags.file.endswith(".gz") else chunks)
     line = f"exported {count_keys(keys.count)} of revision {keys.revision}"
-    line += "" if is_consistent else " or later"
     if file is None or file.descriptor == 1:
         print_notice(line)
     else:
         # As text, because many readers of JSON round large numbers.
         result = {"file": flags.file, "keys": keys.count, "after": str(keys.revision)}
-        print_result(flags, {**result, "consistent": is_consistent}, line)
+        print_result(flags, {**result, "consistent": True}, line)
     return 0
 
 

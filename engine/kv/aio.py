@@ -6,12 +6,12 @@ concurrent tasks cost little more than one. There is no thread: the event loop w
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import aclosing, suppress
 from typing import Any, Self, Unpack
 
 from engine.arguments import as_integer
-from engine.errors import NotFoundError
+from engine.errors import EngineError, NotFoundError
 from engine.kv import commands
 from engine.kv.client import operations, reads
 from engine.kv.client.connection_aio import Countdown, LoopConnections
@@ -29,7 +29,7 @@ from engine.kv.client.operations import (
 )
 from engine.kv.client.pending_requests import error_of_all
 from engine.kv.client.pipeline import AsyncPipeline, Batches, Pairs, put_requests
-from engine.kv.client.reads import RangeOptions
+from engine.kv.client.scans import RangeOptions, RangeScan
 from engine.kv.client.store import Cluster, Path, connection_settings
 from engine.kv.client.watches.watch_aio import AsyncWatchStream
 from engine.runtime.forks import process_identity
@@ -177,10 +177,10 @@ class AsyncStore:
 
     def pages(
         self, start: Text = b"", end: Text = b"", **options: Unpack[RangeOptions]
-    ) -> AsyncIterator[Page]:
+    ) -> AsyncGenerator[Page]:
         """Yield the keys from `start` to before `end` as `Page` objects, one for each request: see
         `Store.pages`."""
-        return _read_pages(self, reads.RangeCursor(start, end, **options))
+        return _read_pages(self, RangeScan(start, end, **options))
 
     def range(
         self,
@@ -331,9 +331,12 @@ async def _run_steps[Result](store: AsyncStore, steps: reads.Steps[Result]) -> R
     """Drive a generator that yields lists of read requests: send it the results of each list, and
     return its final value."""
     try:
-        requests = next(steps)
+        step = next(steps)
         while True:
-            requests = steps.send(await store.run_all(requests))
+            if isinstance(step, reads.Attempt):
+                step = steps.send(await _attempt(store, step))
+            else:
+                step = steps.send(await store.run_all(step))
     except StopIteration as stop:
         result: Result = stop.value
         return result
@@ -347,17 +350,34 @@ async def _delete(store: AsyncStore, whole: PreparedRequest) -> int:
     return deletion.deleted
 
 
-async def _read_pages(store: AsyncStore, cursor: reads.RangeCursor) -> AsyncIterator[Page]:
-    while not cursor.done:
-        page = await store.run(cursor.request())
-        cursor.advance(page)
-        yield page
+async def _attempt(store: AsyncStore, step: reads.Attempt) -> Any:
+    try:
+        return await store.run(step.request, step.timeout(store._engine_timeout_ns))
+    except EngineError:
+        return None
 
 
-async def _rows_of(pages: AsyncIterator[Page]) -> AsyncIterator[KeyValue]:
-    async for page in pages:
-        for found in page.found:
-            yield found
+async def _read_pages(store: AsyncStore, scan: RangeScan) -> AsyncGenerator[Page]:
+    first = await store.run(scan.first_request())
+    if scan.is_complete(first):
+        yield first
+        return
+    process = process_identity()
+    await _run_steps(store, scan.open(first))
+    del first
+    try:
+        while not scan.done:
+            yield await _run_steps(store, scan.next_page())
+    finally:
+        if process == process_identity():  # a forked child leaves the scan open for its parent
+            await _run_steps(store, scan.close())
+
+
+async def _rows_of(pages: AsyncGenerator[Page]) -> AsyncIterator[KeyValue]:
+    async with aclosing(pages):
+        async for page in pages:
+            for found in page.found:
+                yield found
 
 
 class AsyncLease:

@@ -54,6 +54,16 @@ Some reads have further forms, whose answer has one more field:
 * LEASES lists leases in the order of granting. With `AFTER_ID + id` as its limit, it lists up to
   10 000 leases with greater ids in the order of their ids, and `id` is appended to the answer.
 
+A *scan* (`engine.kv.state.scans`) keeps a range as it was at one revision:
+
+* SCAN opens one, with an id that the client chooses. It answers as a RANGE with COUNT_ONLY. With
+  AT_REVISION it opens the scan at that revision, and with IN_SCAN it reduces the open scan to the
+  range, or closes it if that is empty; `total` is then 0.
+* RANGE with the flag HOLD, and the id as its limit, does the same on the answering replica alone.
+* RANGE with IN_SCAN and AT_REVISION reads from a scan, or else from the event history.
+* MEMBERS_AT is MEMBERS in a scan that was opened with the flag WITH_MEMBERS. It also accepts a
+  string, which has no rows.
+
 `lease` of a write is 0 for none, or -1 to keep the one that the key has. `ttl` and `remaining` are
 milliseconds; with id 0 the store chooses an unused one. CAS_VALUE with nil and CAS_REVISION with 0
 expect that the key does not exist. PUT_VERSION is that of the MIT labs: 0 creates a key. PUT_TTL
@@ -145,6 +155,7 @@ END_SESSION = 15
 EFFECTS = 16
 PUT_TTL = 17
 EXPIRE = 18
+SCAN = 19
 CLASS_CALL = 31  # commands of a replicated class: `engine.replicated.calls`
 
 # Op codes of reads.
@@ -155,6 +166,7 @@ LEASES = 35
 LIMITS = 36
 INFO = 37
 MEMBERS = 38
+MEMBERS_AT = 39
 
 # Result codes, with which every `Answer` begins.
 OK = 0
@@ -176,7 +188,7 @@ WRONG_KIND = 11
 KEYS_ONLY, COUNT_ONLY, REVERSE = 1, 2, 4
 """Flags of a read of a range. With KEYS_ONLY all values in the answer are b"", with COUNT_ONLY the
 answer has no rows, and REVERSE begins with the last key."""
-AT_REVISION, WITH_LEVEL = 8, 16
+AT_REVISION, WITH_LEVEL, IN_SCAN, HOLD, WITH_MEMBERS = 8, 16, 32, 64, 128
 """Further flags of RANGE, which the module's docstring explains."""
 VALUE, VERSION, CREATE, MOD, LEASE = range(5)
 """Targets of `compare`: the value of a key, its number of writes, the revisions that created and
@@ -286,6 +298,7 @@ OPERATIONS = {row.code: row for row in (
     Operation(EFFECTS, "effects", "guards counts writes answers messages growth", "", 3),
     Operation(PUT_TTL, "put", "key value ttl", "version lease", 5),
     Operation(EXPIRE, "expire", "at", "", 5),
+    Operation(SCAN, "scan", "start end id flags", "more total rows", 6),
     Operation(GET, "get", "key", "value create mod version lease", 1, in_txn=True),
     Operation(RANGE, "range", "start end limit flags", "more total rows", 1, in_txn=True),
     Operation(LEASE_GET, "lease get", "id", "ttl remaining keys", 1),
@@ -294,6 +307,8 @@ OPERATIONS = {row.code: row for row in (
     Operation(INFO, "info", "", "time keys bytes sessions leases compacted", 1),
     Operation(MEMBERS, "members", "key row limit",
               "container create mod version lease remaining at more rows values", 3),
+    Operation(MEMBERS_AT, "members", "key row limit revision",
+              "container create mod version lease remaining at more rows values", 6),
 )}  # fmt: skip
 """The `Operation` of each op code."""
 
@@ -557,9 +572,9 @@ def at_revision(command: Command, revision: int) -> Command:
 
 
 def revision_to_read(command: Command) -> int | None:
-    """Return the past revision that a RANGE command reads (see `at_revision`). Return None for a
-    RANGE of the current state, and for any other command."""
-    return command[4] >> 8 if command[0] == RANGE and command[4] & AT_REVISION else None
+    """Return the past revision that a RANGE or SCAN reads (see `at_revision`). Return None for one
+    of the current state, and for any other command."""
+    return command[4] >> 8 if command[0] in (RANGE, SCAN) and command[4] & AT_REVISION else None
 
 
 def lease_get(lease: int) -> Command:

@@ -12,7 +12,8 @@ and what is new in a level has no effect on any replica before the group has rea
     3      0.3       the effects of Redis commands (`engine.kv.state.effects`), and containers
     4      0.4       consumer groups of streams, ranges of rows in effects, and expiring keys beyond
                      the limit of leases
-    5      0.5, 0.6  puts with a ttl; a key is missing once its lease has ended
+    5      0.5       puts with a ttl; a key is missing once its lease has ended
+    6      0.6       scans (`engine.kv.state.scans`)
 
 The level is also the version of the group's snapshots and of the file `member` in each data
 directory, so a release that does not know it opens neither.
@@ -23,9 +24,9 @@ Grammar of the entry that raises the level, little-endian::
 
 Worked example: 03 6c 65 76 65 6c 02 00 raises it to 2.
 
-The snapshot of a shard gets the level of its group
-only when the shard needs it: after a Redis command has changed it, after a put with a ttl, or when
-it has expired keys that are hidden but not yet deleted.
+The snapshot of a shard gets the level of its group only when the shard needs it: after a Redis
+command has changed it, after a put with a ttl or a scan, or when it has expired keys that are
+hidden but not yet deleted.
 """
 
 from __future__ import annotations
@@ -40,7 +41,8 @@ FIRST_LEVEL = 1
 EFFECTS_LEVEL = 3
 QUEUES_LEVEL = 4
 EXPIRY_LEVEL = 5
-CURRENT_LEVEL = 5
+SCANS_LEVEL = 6
+CURRENT_LEVEL = 6
 """Highest format level (version of the store's operations, log entries and snapshots) that this
 release knows."""
 FORMAT_LEVEL = "format_level"

@@ -42,7 +42,9 @@ RIGHTS = (
         "read",
         (READER, CLIENT, ADMIN),
         # Each operation in a transaction needs its own right.
-        operations=("get", "range", "members", "lease get", "leases", "limits", "info", "txn"),
+        operations=(
+            "get", "range", "members", "lease get", "leases", "limits", "info", "txn", "scan",
+        ),
         messages=("ClientRequest", "ClientRequests", "Forward"),
     ),
     Right(

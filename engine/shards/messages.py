@@ -6,7 +6,7 @@ Replicas of different groups connect to each other at their peer endpoints.
 
 # No `from __future__ import annotations` here: the codec needs the types.
 from engine.kernels.checksum import crc32c
-from engine.kv.format_level import EFFECTS_LEVEL, EXPIRY_LEVEL, QUEUES_LEVEL
+from engine.kv.format_level import EFFECTS_LEVEL, EXPIRY_LEVEL, QUEUES_LEVEL, SCANS_LEVEL
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
 from engine.record import Record
 from engine.shards.group.log_commands import ShardItem
@@ -86,8 +86,13 @@ class Addressed(Record):
     request: AnyMessage
 
 
-TAKES_EFFECTS, TAKES_QUEUES, TAKES_EXPIRY = 1 << 61, 1 << 59, 1 << 58
-LEVEL_FLAGS = {EFFECTS_LEVEL: TAKES_EFFECTS, QUEUES_LEVEL: TAKES_QUEUES, EXPIRY_LEVEL: TAKES_EXPIRY}
+TAKES_EFFECTS, TAKES_QUEUES, TAKES_EXPIRY, TAKES_SCANS = 1 << 61, 1 << 59, 1 << 58, 1 << 57
+LEVEL_FLAGS = {
+    EFFECTS_LEVEL: TAKES_EFFECTS,
+    QUEUES_LEVEL: TAKES_QUEUES,
+    EXPIRY_LEVEL: TAKES_EXPIRY,
+    SCANS_LEVEL: TAKES_SCANS,
+}
 """Flag for each format level, which a group sets in `FetchShard.number` once it has reached that
 level. A shard is sent only to a group that sets the flags for the shard's level, since any other
 could not load it."""

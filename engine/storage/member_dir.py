@@ -38,7 +38,7 @@ from engine.storage.filesystem import LocalDirectory
 
 ID_FILE_BYTES_MAX = 4096
 VERSION = 1
-VERSION_MAX = 5
+VERSION_MAX = 6
 """Highest version of the file `member` that this release can read. It is also the highest format
 level of a store that this release supports."""
 MEMBER_BITS = 53

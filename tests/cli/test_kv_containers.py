@@ -86,7 +86,7 @@ def test_rows_and_events_show_the_kind(kv: InProcess, store: Store) -> None:
 def test_job_refuses_containers_as_input(store: Store, folders: dict[str, str]) -> None:
     import_records(store, sample("b", "list"))
     with pytest.raises(JobFailed, match="'b' holds a list"):
-        save_keys(StoreUrl(folders["plain"]), io.BytesIO(), ".", as_pairs=True)
+        save_keys(StoreUrl(folders["plain"]), io.BytesIO(), as_pairs=True)
 
 
 # --- export and import ----------------------------------------------------------------------------
@@ -156,15 +156,17 @@ def test_string_replaces_a_container_and_the_reverse(kv: InProcess, store: Store
     assert store.get("k").value == b"v"
 
 
-def test_export_reports_containers_that_have_changed(store: Store) -> None:
+def test_export_has_containers_as_they_were_at_its_start(store: Store) -> None:
     import_records(store, *[sample(key, "set") for key in "abcd"])
-    export = KeyExport(store, b"")
+    store.put("", "first")
+    expected = records_of(KeyExport(store, b"").chunks())
+    store.put("\0", bytes(1 << 20))  # ends the first page
+    chunks = KeyExport(store, b"").chunks()
+    next(chunks)
     store.delete("a")
     store.put("b", "v")
     import_records(store, sample("c", "list"))
-    found = [(record.key, record.kind) for record in records_of(export.chunks())]
-    assert found == [(b"b", "string"), (b"c", "list"), (b"d", "set")]
-    assert (export.changed_containers, export.count) == (3, 3)
+    assert records_of(chunks)[-4:] == expected[1:]
 
 
 @pytest.mark.parametrize("fault", ["connection", "deletion", "quota"])

@@ -107,27 +107,19 @@ def test_keys_and_leases_arrive_in_the_other_kind_of_store(
 
 
 @both_kinds
-def test_export_is_of_one_revision_until_that_is_compacted(store: Store) -> None:
+def test_export_is_of_one_revision_even_if_that_is_compacted(store: Store) -> None:
     """The keys share a shard, so that each has a page of its own."""
     old = b"x" * HALF_PAGE
-    for name in "abc":
-        store.put(f"{{k}}{name}", old)
-    first, second = KeyExport(store, b""), KeyExport(store, b"")
+    with store.lease(1000) as lease:
+        for name in "abcd":
+            store.put(f"{{k}}{name}", old, lease=lease.id if name == "d" else 0)
+        chunks = KeyExport(store, b"").chunks()
+        first = next(chunks)
     store.put("{k}b", "changed")
     store.delete("{k}c")
-    assert [record.value for record in records_of(first.chunks())] == [old] * 3
     store.compact(store.info().revision)
-    assert [record.value for record in records_of(second.chunks())] == [old, b"changed"]
-    assert (first.is_consistent, second.is_consistent) == (True, False)
-
-
-def test_key_is_exported_only_if_it_outlives_its_lease(store: Store) -> None:
-    with store.lease(1000) as lease:
-        store.put("ends", "v", lease=lease.id)
-        store.put("stays", "old", lease=lease.id)
-        export = KeyExport(store, b"")
-        store.put("stays", "new")
-    assert records_of(export.chunks()) == [KeyRecord(b"stays", b"new")]
+    found = [(record.value == old, record.ttl > 0) for record in records_of([first, *chunks])]
+    assert found == [(True, False)] * 3 + [(True, True)]
 
 
 def test_failed_export_keeps_the_old_file(
@@ -139,7 +131,7 @@ def test_failed_export_keeps_the_old_file(
     for key in "ab":
         store.put(key, b"x" * HALF_PAGE)
     Path("out").write_text("old")
-    monkeypatch.setattr(KeyExport, "_read_page", fail)
+    monkeypatch.setattr(KeyExport, "_records", fail)
     assert kv("export", "out", "--force").code == 4
     assert kv("export", "prefix/").code == 2
     assert (os.listdir(), Path("out").read_text()) == (["out"], "old")

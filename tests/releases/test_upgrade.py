@@ -22,7 +22,8 @@ from store_checks import statuses_of
 from support import WATCHDOG, ci_or_full, engine, eventually, in_soak
 
 from engine import __version__
-from engine.kv.client.store import Store
+from engine.kv.client.key_export import KeyExport
+from engine.kv.client.store import Compacted, Store
 
 KEYS = {f"key {number}".encode(): f"value {number}".encode() for number in range(100)}
 DAY = 86_400
@@ -123,7 +124,7 @@ def upgrade(installation, store_folder, replicas):
     assert versions == [(f"{PREVIOUS}.0", __version__)] * replicas
 
 
-def test_plain_store_can_be_upgraded_and_go_back(installation, tmp_path):
+def test_plain_store_can_be_upgraded(installation, tmp_path):
     with cluster(tmp_path) as group:
         lease = fill(group.dir)
         with load(group.dir, tmp_path):
@@ -133,9 +134,26 @@ def test_plain_store_can_be_upgraded_and_go_back(installation, tmp_path):
                 ran = installation.run(version, "kv", command, "--cluster", group.dir)
                 assert ran.code == 0, ran
         group.down()
-        installation.install(PREVIOUS)  # both releases have the same format level
         group.up()
         assert_whole(group.dir, lease)
+
+
+def test_scan_of_the_previous_release_is_right_or_compacted(installation, tmp_path):
+    old = dict.fromkeys([b"a", b"b", b"c"], bytes(600_000))
+    with cluster(tmp_path) as group, Store(group.dir, timeout=WATCHDOG) as store:
+        fill(group.dir)
+        store.put_many(old)
+        kept, lost, export = store.range("", "d"), store.range("", "d"), KeyExport(store, b"")
+        chunks = export.chunks()
+        next(kept), next(lost), next(chunks)
+        store.put("c", "new")
+        store.delete("hash")
+        assert [row.value == old[row.key] for row in kept] == [True, True]
+        with pytest.raises(Compacted):
+            list(chunks)
+        store.compact(store.info().revision)
+        with pytest.raises(Compacted):
+            list(lost)
 
 
 def test_host_folders(installation, tmp_path):

@@ -26,6 +26,7 @@ from engine.kv.state.snapshot_codec import (
     HISTORY,
     LEASES,
     RELEASED,
+    SCANS,
     SESSIONS,
     pack_chunk,
     unpack_chunk,
@@ -40,7 +41,7 @@ assumed to be unset."""
 
 def bump_revisions(chunks: Iterable[bytes], now: Nanos) -> Iterator[bytes]:
     """Rewrite the chunks of a snapshot for a new cluster: raise its revision, time and lease ids,
-    and drop its sessions and event history. `now` is the time since 1970.
+    and drop its sessions, event history and scans. `now` is the time since 1970.
 
     Raises RefusedError if the clock of this machine is behind the cluster of the backup, or if the
     backup has a newer format level.
@@ -48,7 +49,7 @@ def bump_revisions(chunks: Iterable[bytes], now: Nanos) -> Iterator[bytes]:
     offset = 0
     for chunk in chunks:
         kind = chunk[0]
-        if kind in (RELEASED, SESSIONS, HISTORY):
+        if kind in (RELEASED, SESSIONS, HISTORY, SCANS):
             continue
         if kind not in (HEAD, LEASES, END):
             yield chunk

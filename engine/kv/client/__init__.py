@@ -5,8 +5,8 @@
   the background thread in `connection_thread.py`. `connection_aio.py` does the same for
   `engine.kv.aio`.
 * `operations.py` builds each request and its decoder, and `response_errors.py` converts result
-  codes to errors. `reads.py`, `deletes.py` and `pipeline.py` implement the calls that need several
-  requests.
+  codes to errors. `reads.py`, `scans.py`, `deletes.py` and `pipeline.py` implement the calls that
+  need several requests.
 * `core.py` is the I/O-free core: batching, retries, leader redirects, and sessions against
   duplicate requests. `pending_requests.py` defines its records. `routing_core.py` routes requests
   to the groups of a sharded store, and `watches/` implements watches.

@@ -18,8 +18,6 @@ from engine.kv.containers import (
     GROUP_ROWS,
     GROUP_VALUE,
     PENDING_ROWS,
-    STREAM_HEAD,
-    UNKNOWN_READ_COUNT,
 )
 from engine.record import Record
 
@@ -107,23 +105,3 @@ def check_references(rows: Rows) -> None:
                 f'"consumers" lacks {key_text(one.consumer)} of the group {key_text(one.group)}, '
                 "which has a pending entry"
             )
-
-
-def reconcile(rows: Rows) -> Rows:
-    """Make a valid stream out of rows that were read at different moments, while the stream
-    changed.
-
-    The row with the stream's last ID was read first, so all entries after that ID are dropped. A
-    consumer group of the result may deliver an entry again, but skips none.
-    """
-    last_id = STREAM_HEAD.unpack(rows[b""])[0]
-    groups = {
-        one.name: one if one.last_id <= last_id else Group(one.name, last_id, UNKNOWN_READ_COUNT)
-        for one in groups_in(rows)
-    }
-    pending = [one for one in pending_in(rows) if one.group in groups and one.entry_id <= last_id]
-    consumers = [Consumer(one.group, one.consumer, one.delivered) for one in pending]
-    consumers += [one for one in consumers_in(rows) if one.group in groups]
-    entries = {row: value for row, value in rows.items() if row <= last_id}
-    items: list[Consumer | Group | Pending] = [*consumers, *groups.values(), *pending]
-    return entries | dict([item.row() for item in items])

@@ -1,11 +1,8 @@
 """Reads the members of a container page by page: the I/O-free logic that `Store`, `AsyncStore` and
 the command line share.
 
-The store keeps no old versions of members, so a read starts again if the key changes between two
-pages. With a busy queue that would never end, so the last attempts continue despite changes. A
-member keeps its position in the stored order, except near an element that LINSERT adds. The result
-therefore has each member that existed throughout exactly once, and perhaps members that came or
-went.
+If the key changes between two pages, the read starts again in a scan (`engine.kv.client.scans`),
+for which the store keeps the old members.
 """
 
 from __future__ import annotations
@@ -16,13 +13,14 @@ from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
-from engine.errors import RefusedError
 from engine.kv import commands
 from engine.kv.client import operations
-from engine.kv.client.kinds import WrongKind, key_text, with_kind
+from engine.kv.client.kinds import WrongKind, with_kind
 from engine.kv.client.operations import KeyValue, PreparedRequest, Text, as_bytes
 from engine.kv.client.reads import Steps
 from engine.kv.client.response_errors import unwrap
+from engine.kv.client.scans import Hold, state_lost
+from engine.kv.client.shard_operations import revision_of_key
 from engine.kv.commands import Answer
 from engine.kv.containers import (
     BY_MEMBER,
@@ -34,12 +32,6 @@ from engine.kv.containers import (
 from engine.kv.messages import LOCAL, READ
 from engine.record import Record
 
-ATTEMPTS = 3
-"""Number of attempts to read a container in a consistent state. An attempt fails if the container
-changes between two pages."""
-REPLACEMENTS_MAX = 5
-"""Number of further attempts to read a container after `ATTEMPTS`. These tolerate changed members,
-and start over only if the whole container was replaced."""
 STREAM_ID = struct.Struct(">QQ")
 
 Rows = dict[bytes, bytes]
@@ -60,47 +52,80 @@ class Content(Record):
     milliseconds. Each is 0 if the key has none."""
     rows: Rows
     more: bool
-    is_consistent: bool = True
-    """False if the container changed while its pages were read."""
 
 
-def page_of(key: bytes, first: bytes, limit: int = 0, *, local: bool = False) -> PreparedRequest:
+def page_of(
+    key: bytes, first: bytes, limit: int = 0, *, local: bool = False, revision: int | None = None
+) -> PreparedRequest:
     """Build a request for up to `limit` members of the Redis container (hash, list, …) at `key`,
     from the stored row key `first` on. Its result is a `Content`, or None if the key is missing or
-    holds a string."""
+    holds a string.
+
+    With `revision`, it reads from the open scan of that revision, and raises Compacted if there is
+    none. A string then gives a `Content` without rows, for its expiry.
+    """
 
     def decode(answer: Answer, attempts: int) -> Content | None:
         if answer[0] in (commands.NOT_FOUND, commands.WRONG_KIND):
             return None
+        # The previous release refuses the operation.
+        if revision is not None and answer[0] in (commands.COMPACTED, commands.REFUSED):
+            raise state_lost(answer[-1] if answer[0] == commands.COMPACTED else revision)
         _, container, *head, remaining, at, more, rows, values = unwrap(answer, attempts)
         row = KeyValue(*with_kind((key, b"", *head), 1, 4))
         return Content(row, container, remaining, at, dict(zip(rows, values, strict=True)), more)
 
-    command = commands.MEMBERS, key, first, limit | commands.WITH_GROUPS
+    command: commands.Command = commands.MEMBERS, key, first, limit | commands.WITH_GROUPS
+    if revision is not None:
+        command = commands.MEMBERS_AT, *command[1:], revision_of_key(revision, key)
     return PreparedRequest(LOCAL if local else READ, command, False, decode)
 
 
-def read_content(key: bytes, *, local: bool = False) -> Steps[Content | None]:
+def read_rest(
+    first: Content, *, local: bool = False, revision: int | None = None, consistent: bool = True
+) -> Steps[Content | None]:
+    """Read the pages that follow `first`, as `page_of` does, and return the whole container.
+
+    The result is None if the key has changed; without `consistent`, only if it was replaced. A
+    member keeps its position in the stored order, except near an element that LINSERT adds, so each
+    member that existed throughout is then read exactly once.
+    """
+    page, rows = first, dict(first.rows)
+    while page.more:
+        start = commands.next_key(next(reversed(rows)))
+        (page,) = yield [page_of(first.row.key, start, local=local, revision=revision)]
+        if page is None or page.container != first.container:
+            return None
+        if consistent and page.row.modified != first.row.modified:
+            return None
+        rows.update(page.rows)
+    return page._replace(rows=rows)
+
+
+def read_in_scan(key: bytes, revision: int, *, local: bool = False) -> Steps[Content | None]:
+    """Read all rows of a key from the open scan of a revision. Raises Compacted."""
+    (first,) = yield [page_of(key, b"", local=local, revision=revision)]
+    return first and (yield from read_rest(first, local=local, revision=revision))
+
+
+def read_content(key: bytes, *, local: bool, consistent: bool) -> Steps[Content | None]:
     """Read all rows of the container at `key`, page by page. The result is None if the key no
     longer holds a container."""
-    for attempt in range(ATTEMPTS + REPLACEMENTS_MAX):
-        (page,) = yield [page_of(key, b"", local=local)]
-        first, rows = page, {}
-        while page is not None and page.container == first.container:
-            is_consistent = page.row.modified == first.row.modified
-            if not is_consistent and attempt < ATTEMPTS:
-                break
-            rows.update(page.rows)
-            if not page.more:
-                content: Content = page._replace(rows=rows, is_consistent=is_consistent)
-                return content
-            (page,) = yield [page_of(key, commands.next_key(next(reversed(rows))), local=local)]
-        if page is None:
-            return None
-    raise RefusedError(f"The key {key_text(key)} is replaced faster than it can be read: retry.")
+    (first,) = yield [page_of(key, b"", local=local)]
+    if first is None:
+        return None
+    if content := (yield from read_rest(first, local=local, consistent=consistent)):
+        return content
+    hold = Hold(local=local, key=key)
+    held = yield from hold.open(key, commands.next_key(key), commands.WITH_MEMBERS)
+    content = yield from read_in_scan(key, held.revision, local=hold.is_local)
+    yield from hold.close()
+    return content if content is not None and content.row.kind != "string" else None
 
 
-def read_key(key: bytes, *, local: bool) -> Steps[KeyValue | Content | None]:
+def read_key(
+    key: bytes, *, local: bool, consistent: bool = True
+) -> Steps[KeyValue | Content | None]:
     """Read a key of any kind. The result is a `KeyValue` for a string, a `Content` for a container,
     or None if the key is missing."""
     while True:
@@ -108,22 +133,17 @@ def read_key(key: bytes, *, local: bool) -> Steps[KeyValue | Content | None]:
         if not isinstance(found, WrongKind):
             row: KeyValue | None = found
             return row
-        if content := (yield from read_content(key, local=local)):
+        if content := (yield from read_content(key, local=local, consistent=consistent)):
             return content
 
 
 def read_members(key: Text, *, local: bool, consistent: bool) -> Steps[Any]:
     """Read a container and convert it to a Python dict, list or set, for `Store.members`."""
-    found = yield from read_key(as_bytes(key), local=local)
+    found = yield from read_key(as_bytes(key), local=local, consistent=consistent)
     if found is None:
         return None
     if isinstance(found, KeyValue):
         raise WrongKind(found.key, found.kind)
-    if consistent and not found.is_consistent:
-        raise RefusedError(
-            f"The {found.row.kind} {key_text(found.row.key)} changes faster than it can be read at "
-            "one moment: pass consistent=False."
-        )
     return _AS_PYTHON[found.row.kind](found.rows)
 
 

@@ -4,19 +4,35 @@ and `AsyncStore` share."""
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable
-from typing import Any, TypedDict
+from typing import Any
 
-from engine.arguments import as_integer, as_list, invalid_argument
+from engine.arguments import as_list, invalid_argument
 from engine.errors import UsageError
 from engine.kv import commands
 from engine.kv.client import operations
 from engine.kv.client.kinds import NoValue, WrongKind
-from engine.kv.client.operations import KeyValue, Page, PreparedRequest, Text, as_bytes
+from engine.kv.client.operations import KeyValue, PreparedRequest, Text, as_bytes
 from engine.kv.sharding import shard_of
+from engine.record import Record
+from engine.sansio import SECOND, Nanos
 
-type Steps[Result] = Generator[list[PreparedRequest], list[Any], Result]
+
+class Attempt(Record):
+    """Step of a read that may fail: its result is that of `request`, or None after an error or
+    after `seconds`."""
+
+    request: PreparedRequest
+    seconds: float
+
+    def timeout(self, limit: Nanos | None) -> float:
+        """Return the timeout in seconds for a client whose own timeout is `limit`."""
+        return self.seconds if limit is None else min(self.seconds, limit / SECOND)
+
+
+type Steps[Result] = Generator[list[PreparedRequest] | Attempt, Any, Result]
 """Type of a generator for a read that takes several rounds. It yields a list of requests to run
-concurrently, is sent their results, and finally returns the result of the read."""
+concurrently, or an `Attempt`. It is sent the results, and finally returns the result of the
+read."""
 
 GETS_AT_ONCE = 256
 """Number of gets that `get_many` sends together. They fit into one message, and so are answered at
@@ -27,17 +43,6 @@ search the event history."""
 PASSES_MAX = 4
 """Maximum number of times that `get_many` reads its keys. It reads them again if one has expired
 during the read."""
-
-
-class RangeOptions(TypedDict, total=False):
-    """Keyword arguments of a range: see `Store.range`."""
-
-    limit: int
-    local: bool
-    reverse: bool
-    keys_only: bool
-    after: Text | None
-    revision: int | None
 
 
 def as_range_end(end: Text) -> bytes:
@@ -52,53 +57,6 @@ def check_steps(steps: object) -> None:
     """Raise UsageError unless `steps` is a generator, as `Store.run_steps` requires."""
     if not isinstance(steps, Generator):
         raise invalid_argument("steps", "a generator of lists of requests", steps)
-
-
-class RangeCursor:
-    """Position in a range that is read page by page: see `Store.pages`."""
-
-    def __init__(
-        self,
-        start: Text,
-        end: Text,
-        *,
-        limit: int = 0,
-        local: bool = False,
-        reverse: bool = False,
-        keys_only: bool = False,
-        after: Text | None = None,
-        revision: int | None = None,
-    ) -> None:
-        self._start, self._end = as_bytes(start), as_range_end(end)
-        self._limit, self._local = as_integer(limit, "limit"), local
-        self._revision = None if revision is None else commands.as_revision(revision)
-        self._flags = (commands.REVERSE if reverse else 0) | (
-            commands.KEYS_ONLY if keys_only else 0
-        )
-        self.done = False
-        if after is not None:
-            self._continue_after(as_bytes(after))
-
-    def request(self) -> PreparedRequest:
-        """Return the request for the next page."""
-        bounds = self._start, self._end, self._limit, self._flags
-        return operations.page(*bounds, local=self._local, revision=self._revision)
-
-    def advance(self, page: Page) -> None:
-        """Move past a page that was read."""
-        self.done = not page.more or len(page.found) == self._limit
-        if not self.done:
-            if self._limit:
-                self._limit -= len(page.found)
-            self._continue_after(page.found[-1].key)
-
-    def _continue_after(self, key: bytes) -> None:
-        if not self._flags & commands.REVERSE:
-            self._start = max(self._start, commands.next_key(key))
-        elif key:
-            self._end = min(self._end or key, key)
-        else:
-            self._start = self._end = b"\0"  # an empty range, since an end of b"" is no end
 
 
 def get_at(key: Text, revision: int, *, local: bool = False) -> PreparedRequest:
@@ -140,7 +98,7 @@ def get_rows(
         return (yield from _get_current(names, shard_count, local=local))
     revision = commands.as_revision(revision)
     requests = [row_of(name, revision, local=local) for name in names]
-    first = yield requests[:1]
+    first: list[KeyValue | None] = yield requests[:1]
     shards = {shard_of(name, shard_count()) for name in names}
     if len(shards) > 1 and 0 < revision <= commands.INTEGER_MAX:
         raise UsageError(

@@ -63,30 +63,29 @@ def unpack_revisions(packed: int, shard_count: int) -> list[int]:
     return revisions
 
 
-def earlier_revision(first: int, second: int) -> int:
-    """Return the earlier of two revisions. If both pack the revisions of all shards, take the
-    minimum for each shard."""
-    if min(first, second) <= commands.INTEGER_MAX:
-        return min(first, second)
-    shard_count = first >> 8 & 0x7FFF
-    both = unpack_revisions(first, shard_count), unpack_revisions(second, shard_count)
-    return pack_revisions(list(map(min, *both)))
+def revision_of_key(revision: int, key: bytes) -> int:
+    """Return the revision of a key's shard, given that of a whole store, plain or sharded."""
+    if revision <= commands.INTEGER_MAX:
+        return revision
+    shard_count = revision >> 8 & 0x7FFF
+    return unpack_revisions(revision, shard_count)[shard_of(key, shard_count)]
 
 
 def has_packed_revision(command: Command) -> bool:
     """Return whether a command has a revision that combines those of all shards in one integer
     (`pack_revisions`)."""
-    if command[0] == commands.RANGE:
+    if command[0] in (commands.RANGE, commands.SCAN):
         return bool(command[4] > commands.INTEGER_MAX)
     return bool(command[0] == commands.COMPACT and command[1] > commands.INTEGER_MAX)
 
 
 def at_shard_revisions(command: Command, shard_count: int) -> list[Command]:
-    """Return a copy of a RANGE command for each shard. If the command reads at a revision that
+    """Return a copy of a RANGE or SCAN for each shard. If the command reads at a revision that
     combines those of all shards (`pack_revisions`), each copy reads at its own shard's revision.
     Raises UsageError."""
     revision = commands.revision_to_read(command)
-    if revision is None:
+    # A scan with a plain revision began before the store was sharded, and that is in every shard.
+    if revision is None or (command[4] & commands.IN_SCAN and revision <= commands.INTEGER_MAX):
         return [command] * shard_count
     revisions = unpack_revisions(revision, shard_count)
     return [commands.at_revision(command, min(one, commands.REVISION_MAX)) for one in revisions]
@@ -145,6 +144,8 @@ def divide(command: Command, shard_count: int, rng: Random) -> list[Command]:
         start, end, limit, flags = arguments
         limit = limit or max(ROWS_MIN, 2 * commands.ROWS_MAX // shard_count)
         return at_shard_revisions(commands.key_range(start, end, limit, flags), shard_count)
+    if op == commands.SCAN:
+        return at_shard_revisions(command, shard_count)
     if op == commands.COMPACT:
         revisions = unpack_revisions(arguments[0], shard_count)
         return [commands.compact(revision) for revision in revisions]
@@ -270,6 +271,7 @@ def _merge_compacted(_: Command, answers: Sequence[Answer]) -> Answer:
 
 MERGES: Mapping[int, Callable[[Command, Sequence[Answer]], Answer]] = {
     commands.RANGE: _merge_range,
+    commands.SCAN: _merge_range,
     commands.LEASES: _merge_leases,
     commands.INFO: _merge_info,
     commands.DELETE_RANGE: _merge_sum,

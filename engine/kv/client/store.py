@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+import sys
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from os import PathLike
 from time import monotonic
 from typing import Any, Self, Unpack
 
 from engine.arguments import as_integer, as_path
 from engine.closeable import Closeable
-from engine.errors import NotFoundError, UsageError
+from engine.errors import EngineError, NotFoundError, UsageError
 from engine.kv import commands
 from engine.kv.client import operations, reads
 from engine.kv.client.connection import ConnectionSettings
@@ -31,7 +32,7 @@ from engine.kv.client.operations import (
 )
 from engine.kv.client.pipeline import Batches, Pairs, Pipeline, put_requests
 from engine.kv.client.process_connections import StoreConnections
-from engine.kv.client.reads import RangeOptions
+from engine.kv.client.scans import RangeOptions, RangeScan
 from engine.kv.client.watches.watch import Event
 from engine.kv.client.watches.watch_stream import WatchStream
 from engine.kv.sharding import ShardConfiguration, ShardedEndpoints
@@ -146,11 +147,10 @@ class Store(Closeable):
         A hash is returned as a dict, a list as a list, a set as a set, a sorted set as a dict of
         scores with the lowest first, and a stream as a list of (ID, dict).
 
-        Members are read in pages of 10,000 or 1 MiB, and the read starts again if the key changes
-        between two pages. For a long and busy queue that would never end, so it soon raises
-        RefusedError. With `consistent=False` the result has every member that existed during the
-        whole read, and some of those that came or went; an LINSERT may then hide or repeat elements
-        near it. `engine kv get` and `export` read such a key in this way, with a warning.
+        Members are read in pages of 10,000 or 1 MiB, which all show one state, as in `range`. With
+        `consistent=False` the store keeps no old members for the read. The result then has every
+        member that existed during the whole read, and some of those that came or went; an LINSERT
+        may hide or repeat elements near it.
         """
         from engine.kv.client.members import read_members
 
@@ -269,15 +269,15 @@ class Store(Closeable):
 
     def pages(
         self, start: Text = b"", end: Text = b"", **options: Unpack[RangeOptions]
-    ) -> Iterator[Page]:
+    ) -> Generator[Page]:
         """Yield the keys from `start` to before `end` as `Page` objects, one for each request, and
         at least one. The options are those of `range`. `more` is set on the last page if `limit`
         has left keys out.
 
-        A watch that starts after the revision of the first page misses no change, though it may
-        report one that a later page already shows.
+        All pages have the same `revision`. A watch that starts after it reports exactly the later
+        changes.
         """
-        return _read_pages(self, reads.RangeCursor(start, end, **options))
+        return _read_pages(self, RangeScan(start, end, **options))
 
     def range(
         self,
@@ -295,9 +295,13 @@ class Store(Closeable):
         all).
 
         `reverse` begins with the last key, `after` continues after a key in either direction, and
-        with `keys_only` all values are b"". Keys are read page by page, so a key that changes
-        meanwhile is seen either before or after its change, unless a `revision` is given (see
-        `get`).
+        with `keys_only` all values are b"". With `revision`, the keys are those of that revision
+        (see `get`).
+
+        Keys are fetched page by page, and all show one state of the store, or of each shard,
+        whatever is written meanwhile. The replicas keep that state until the iterator ends or is
+        dropped. It raises `Compacted` if that would exceed their limit for scans: see
+        docs/store/using.md#scans.
         """
         pages = self.pages(
             start,
@@ -446,9 +450,12 @@ class Store(Closeable):
         results are sent back into the generator. Return the generator's return value."""
         reads.check_steps(steps)
         try:
-            requests = next(steps)
+            step = next(steps)
             while True:
-                requests = steps.send(self.run_all(requests))
+                if isinstance(step, reads.Attempt):
+                    step = steps.send(_attempt(self, step))
+                else:
+                    step = steps.send(self.run_all(step))
         except StopIteration as stop:
             result: Result = stop.value
             return result
@@ -473,11 +480,37 @@ def _delete(store: Store, whole: PreparedRequest) -> int:
     return deletion.deleted
 
 
-def _read_pages(store: Store, cursor: reads.RangeCursor) -> Iterator[Page]:
-    while not cursor.done:
-        page = store.run(cursor.request())
-        cursor.advance(page)
-        yield page
+def _attempt(store: Store, step: reads.Attempt) -> Any:
+    try:
+        return store.run(step.request, step.timeout(store._engine_timeout_ns))
+    except EngineError:
+        return None
+
+
+def _read_pages(store: Store, scan: RangeScan) -> Generator[Page]:
+    first = store.run(scan.first_request())
+    if scan.is_complete(first):
+        yield first
+        return
+    with open_scan(store, scan, first):
+        del first
+        while not scan.done:
+            yield store.run_steps(scan.next_page())
+
+
+@contextmanager
+def open_scan(
+    store: Store, scan: RangeScan, first: Page | None, *, with_members: bool = False
+) -> Iterator[None]:
+    """Keep a scan open in the store during the block: see `RangeScan.open`. A forked child leaves
+    it open for its parent."""
+    process = process_identity()
+    store.run_steps(scan.open(first, with_members=with_members))
+    try:
+        yield
+    finally:
+        if not sys.is_finalizing() and process == process_identity():
+            store.run_steps(scan.close())
 
 
 class Lease:

@@ -24,6 +24,7 @@ from engine.kv.server.disk_watch import DiskReport, DiskWatch
 from engine.kv.server.memory_watch import DATA_SHARE, MemoryReport, MemoryWatch
 from engine.kv.sharding import UNSHARDED, number_for
 from engine.kv.state.limits import LIMITS_MAX, Limits, by_position
+from engine.kv.state.scans import share_memory
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.usage import LEASE_OVERHEAD, Usage, history_bytes, snapshot_bytes, usage_of
 from engine.kv.validation import write_requests
@@ -262,6 +263,7 @@ class Admission:
         if self.disk.is_active:
             self._check_disk(now)
         budget, served = self.budget(), handler.served_machines()
+        share_memory([machine.scans for machine in served.values()], budget.history_limit // 2)
         self.memory.check(budget.usage, now)
         if (report := self.memory.due_report(raft.node_id, now)) is not None:
             for member in raft.membership.peers:

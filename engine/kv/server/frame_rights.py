@@ -30,10 +30,10 @@ def _mask(role: str) -> int:
 CLIENT_OPERATIONS = _mask(CLIENT)
 """Bit mask of the op codes that every client and admin may send, so that frames with only these
 skip the check of rights."""
-CONTROLLER_OPERATIONS = _mask(READER) & ~(1 << commands.TXN)
+CONTROLLER_OPERATIONS = _mask(READER) & ~(1 << commands.TXN | 1 << commands.SCAN)
 """Bit mask of the op codes that skip the check of rights at the shard controller: only reads. TXN
-is left out, because a transaction is sent as a write. Even a read-only one must have its session
-removed, so that it adds nothing to the session table."""
+and SCAN are left out, because they are sent as writes. Even if they only read, they must have their
+session removed, so that they add nothing to the session table."""
 
 
 class Verdict(Record):
@@ -75,8 +75,8 @@ def _check_frame(role: str, mode: object, frame: bytes, read_only_reason: str) -
         return Verdict(frame)
     if not well_formed_write(message):
         return Verdict(None, refusal_frame(frame, read_only_reason))
-    # A reader's transactions only read. Remove their sessions, which the store would otherwise
-    # record.
+    # A reader's transactions and scans only read. Remove their sessions, which the store would
+    # otherwise record.
     return Verdict(commands.pack_frame(number, *[commands.request(b"", 1, r) for r in requests]))
 
 

@@ -94,6 +94,8 @@ class KeyTable:
     def __init__(self) -> None:
         self.records = OrderedHashTable()
         self.snapshots: list[SnapshotIterator] = []
+        self.on_change: Callable[[bytes, bytes | None, bool], None] | None = None
+        """Called before each change with the key, its record, and whether it is being removed."""
 
     @property
     def size(self) -> int:
@@ -103,12 +105,16 @@ class KeyTable:
     def write(self, key: bytes, record: bytes) -> None:
         if self.snapshots:
             self.preserve(key, self.records.get(key))
+        if self.on_change is not None:
+            self.on_change(key, self.records.get(key), False)
         self.records[key] = record
 
     def remove(self, key: bytes) -> None:
         """Delete a key, which must exist."""
         if self.snapshots:
             self.preserve(key, self.records[key])
+        if self.on_change is not None:
+            self.on_change(key, self.records[key], True)
         del self.records[key]
 
     def head(self, key: bytes) -> Head:

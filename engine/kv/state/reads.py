@@ -3,8 +3,8 @@ transaction share a `ResponseBudget`, which limits the size of the response."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from heapq import merge, nsmallest
+from collections.abc import Callable, Iterable
+from heapq import nsmallest
 from itertools import islice
 
 from engine.kernels.key_table import OrderedHashTable
@@ -25,10 +25,11 @@ from engine.kv.containers import (
 from engine.kv.format_level import EFFECTS_LEVEL
 from engine.kv.state.event_history import Compacted
 from engine.kv.state.key_table import HEAD_BYTES_MAX, unpack_head, unpack_value, visible_fields
-from engine.kv.state.leases import LeaseEntry
+from engine.kv.state.leases import REVOKED, LeaseEntry
 from engine.kv.state.live_range import LiveRange
-from engine.kv.state.old_revisions import changed_records
-from engine.kv.state.store_state import Arguments, StoreState
+from engine.kv.state.past_reads import PastRange, changes_in_history, hold
+from engine.kv.state.scans import TableChanges
+from engine.kv.state.store_state import EXPIRY, Arguments, StoreState
 
 
 class ResponseBudget:
@@ -93,35 +94,36 @@ def key_range(state: StoreState, budget: ResponseBudget, arguments: Arguments) -
 def range_at_any_revision(
     state: StoreState, budget: ResponseBudget, arguments: Arguments
 ) -> Answer:
-    """Carry out a RANGE outside a transaction, where it may read at an earlier revision. Such a
-    read agrees with the watch events: it still shows an expired key at all revisions before its
-    deletion."""
+    """Carry out a RANGE outside a transaction, where it may read at an earlier revision or hold
+    a scan. A read from the event history agrees with the watch events: it still shows an expired
+    key at all revisions before its deletion."""
+    start, end, limit, flags = arguments
+    if flags & commands.HOLD:
+        return hold(state, arguments)
     revision = commands.revision_to_read((commands.RANGE, *arguments))
     if revision is None:
-        has_level = arguments[3] & commands.WITH_LEVEL and state.level >= EFFECTS_LEVEL
+        has_level = flags & commands.WITH_LEVEL and state.level >= EFFECTS_LEVEL
         return key_range(state, budget, arguments) + ((state.level,) if has_level else ())
     if revision > state.revision:
         return commands.FUTURE, state.revision
-    start, end, limit, flags = arguments
+    scan = None
+    if flags & commands.IN_SCAN and end is not None:
+        scan = state.scans.find(revision, start, end, has_members=False)
     try:
-        changed = changed_records(state, revision, start, end)
+        changes = changes_in_history(state, revision, start, end) if scan is None else scan.keys
     except Compacted as error:
         return commands.COMPACTED, state.revision, error.revision
-    table, reverse = state.key_table.records, bool(flags & commands.REVERSE)
-    first, last = state.key_table.positions(start, end)
-    old = {key: record for key, record in changed.items() if record is not None}
-    total = last - first - sum([key in table for key in changed]) + len(old)
+    past = PastRange(state.key_table, changes, start, end)
     if flags & commands.COUNT_ONLY:
-        return commands.OK, state.revision, False, total, (), revision
-    unchanged = (key for key in state.key_table.keys_at(first, last, reverse) if key not in changed)
-    keys = merge(unchanged, sorted(old, reverse=reverse), reverse=reverse)
+        return commands.OK, state.revision, False, past.count, (), revision
+    keys, old = past.keys(reverse=bool(flags & commands.REVERSE)), changes.old.records
     rows: list[Answer] = []
-    for key in islice(keys, min(limit or total, commands.ROWS_MAX)):
+    for key in islice(keys, min(limit or past.count, commands.ROWS_MAX)):
         row = _range_row(state, key, old.get(key), flags)
         if not budget.reserve(len(key) + len(row[1])):
             break
         rows.append(row)
-    return commands.OK, state.revision, len(rows) < total, total, rows, revision
+    return commands.OK, state.revision, len(rows) < past.count, past.count, rows, revision
 
 
 def members(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> Answer:
@@ -130,34 +132,79 @@ def members(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> 
     record = state.key_table.records.get(key)
     if record is None or state.is_key_expired(key):
         return commands.NOT_FOUND, state.revision
-    head, table = unpack_head(record), state.row_table.records
+    head = unpack_head(record)
     if head.kind == STRING:
         return commands.WRONG_KIND, state.revision, STRING
-    container = prefix = unpack_value(record)
-    if container.startswith(PACKED):
-        table, prefix, packed = OrderedHashTable(), bytes(ID_BYTES), unpack_rows(container)
-        table.extend([prefix + name for name in packed], list(packed.values()))
-    end = prefix + BY_SCORE if head.kind == SORTED_SET else end_of_rows(prefix)
-    if head.kind == STREAM:
-        end = prefix + (OWNED_ROWS if limit & commands.WITH_GROUPS else CONSUMER_ROWS)
-    limit &= ~commands.WITH_GROUPS
-    total = table.count(prefix + row, end)
-    rows: list[bytes] = []
-    values: list[bytes] = []
-    if count := min(limit or total, total, max(1, budget.rows_left)):
-        names, found, _ = table.scan(prefix + row, count, max(1, budget.bytes_left))
-        for name, value in zip(names, found, strict=True):
-            if not budget.reserve(len(name) + len(value)):
-                break
-            rows.append(name[ID_BYTES:])
-            values.append(value)
-        if not rows:
-            return commands.TOO_LARGE, "answer"
     remaining = at = 0
     if head.lease:
         remaining = max(1, _lease_row(state, state.leases.by_id[head.lease])[2])
         at = state.row_table.own_lease(head.lease) or 0
-    fields = *visible_fields(record)[1:], remaining, at
+    return _members_page(state, budget, record, (remaining, at), row, limit, None)
+
+
+def members_at(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> Answer:
+    """Carry out MEMBERS_AT: return the expiry of a key and a page of its rows, as they were in an
+    open scan."""
+    key, row, limit, revision = arguments
+    scan = state.scans.find(revision, key, commands.next_key(key), has_members=True)
+    if scan is None:
+        return commands.COMPACTED, state.revision, state.revision
+    record, expiry = scan.keys.old.records.get(key), scan.expiries.records.get(key)
+    if record is None and key not in scan.keys.hidden.records:
+        record = state.key_table.records.get(key)
+        expiry = record and state.expiry_of(record)
+    if record is None:
+        return commands.NOT_FOUND, state.revision
+    remaining = at = 0
+    if expiry:
+        ttl, deadline, at = EXPIRY.unpack(expiry)
+        # A later renewal or revocation has replaced the deadline. The ttl never ends a key early.
+        left = ttl if deadline == REVOKED else LeaseEntry(0, ttl, deadline).remaining(scan.time)
+        remaining = max(1, min(left, ttl))
+    return _members_page(state, budget, record, (remaining, at), row, limit, scan.rows)
+
+
+def _members_page(
+    state: StoreState,
+    budget: ResponseBudget,
+    record: bytes,
+    expiry: tuple[int, int],
+    row: bytes,
+    limit: int,
+    changes: TableChanges | None,
+) -> Answer:
+    """Return the answer to MEMBERS for a key with this record. The rows are the current ones, or
+    those before `changes`. A string has none."""
+    kind, table = unpack_head(record).kind, state.row_table.records
+    fields = *visible_fields(record)[1:], *expiry
+    if kind == STRING:
+        return commands.OK, state.revision, b"", *fields, False, (), ()
+    container = prefix = unpack_value(record)
+    if container.startswith(PACKED):
+        table, prefix, packed = OrderedHashTable(), bytes(ID_BYTES), unpack_rows(container)
+        table.extend([prefix + name for name in packed], list(packed.values()))
+        changes = None
+    end = prefix + BY_SCORE if kind == SORTED_SET else end_of_rows(prefix)
+    if kind == STREAM:
+        end = prefix + (OWNED_ROWS if limit & commands.WITH_GROUPS else CONSUMER_ROWS)
+    count = min(limit & ~commands.WITH_GROUPS or commands.ROWS_MAX, max(1, budget.rows_left))
+    found: Iterable[tuple[bytes, bytes]] = ()
+    if changes is not None:
+        past, old = PastRange(state.row_table, changes, prefix + row, end), changes.old.records
+        total, names = past.count, islice(past.keys(), count)
+        found = ((name, old[name] if name in old else table[name]) for name in names)
+    elif total := table.count(prefix + row, end):
+        page = table.scan(prefix + row, min(count, total), max(1, budget.bytes_left))
+        found = zip(page[0], page[1], strict=True)
+    rows: list[bytes] = []
+    values: list[bytes] = []
+    for name, value in found:
+        if not budget.reserve(len(name) + len(value)):
+            break
+        rows.append(name[ID_BYTES:])
+        values.append(value)
+    if total and not rows:
+        return commands.TOO_LARGE, "answer"
     return commands.OK, state.revision, container, *fields, len(rows) < total, rows, values
 
 
@@ -215,4 +262,5 @@ READ_HANDLERS: dict[int, Callable[[StoreState, ResponseBudget, Arguments], Answe
     commands.LIMITS: limits,
     commands.INFO: info,
     commands.MEMBERS: members,
+    commands.MEMBERS_AT: members_at,
 }

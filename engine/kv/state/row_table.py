@@ -111,7 +111,7 @@ class RowTable(KeyTable):
             self.write(key, other.records[key])
 
     def remove_range(self, rows: RowRange) -> None:
-        remove = self.remove if self.snapshots else self.records.__delitem__
+        remove = self.remove if self.snapshots or self.on_change else self.records.__delitem__
         for keys in rows.pages(self.records):
             for key in keys:
                 remove(key)

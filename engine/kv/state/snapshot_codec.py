@@ -10,6 +10,9 @@ Grammar: a chunk is one byte for its kind, and one msgpack array::
     history  = 4 [[revision, kind, key, record], …]
     keys     = 5 [[key, …], [record, …]]              in order
     rows     = 9 [[row, …], [value, …]]               of `row_table`, in order; from version 3 on
+    scan     = 11 0 [id, revision, time, start, end, has members, time of use, revision of use]
+               (11 table [[key, …], [value, …]])*     with the tables 1 to 5 of `scans.Scan.tables`;
+                                                      from version 6 on
     end      = 6 [leases, sessions, events, keys, rows?]     their numbers; rows if there are any
 
 The chunks are in this order. There is one head and one end, and any number of the others. Records
@@ -17,8 +20,8 @@ and rows are those of `key_table` and `sessions`; the lease of a key is part of 
 
 Worked example: the end of a state with one key is 06 94 00 00 00 01.
 
-Keys and the rows of containers are each read with a `SnapshotIterator`. The other tables, whose
-rows never change, are copied when the snapshot begins.
+Keys, the rows of containers and the tables of scans are each read with a `SnapshotIterator`.
+The other tables, whose rows never change, are copied when the snapshot begins.
 """
 
 from __future__ import annotations
@@ -31,20 +34,21 @@ from typing import Any
 import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import DamagedData
-from engine.kv.format_level import CURRENT_LEVEL, FIRST_LEVEL
+from engine.kv.format_level import CURRENT_LEVEL, FIRST_LEVEL, SCANS_LEVEL
 from engine.kv.state.expired_keys import ExpiredKeys
 from engine.kv.state.key_table import SnapshotIterator
 from engine.kv.state.leases import LeaseEntry, unpack_lease
 from engine.kv.state.limits import Limits
 from engine.kv.state.old_revisions import rebuild_replaced
+from engine.kv.state.scans import Scan, Scans
 from engine.kv.state.store_state import StoreState
 
 VERSION = FIRST_LEVEL
 """Lowest snapshot version that can be read. The version of a snapshot is the format level of its
 state."""
 HEAD, LEASES, SESSIONS, HISTORY, KEYS, END = range(1, 7)
-ROWS, RELEASED = 9, 10  # 7 and 8 are those of `engine.kv.class_data`
-_ORDER = (0, HEAD, LEASES, RELEASED, SESSIONS, HISTORY, KEYS, ROWS, END)
+ROWS, RELEASED, SCANS = 9, 10, 11  # 7 and 8 are those of `engine.kv.class_data`
+_ORDER = (0, HEAD, LEASES, RELEASED, SESSIONS, HISTORY, KEYS, ROWS, SCANS, END)
 CHUNK_BYTES = 1 << 17
 """Size at which a snapshot chunk is ended and the next one begins. Only a chunk with a long value
 is much larger."""
@@ -86,6 +90,11 @@ def encode_snapshot(
         state.leases.greatest_id,
         tuple(state.limits),
     )
+    scans = [
+        ((*scan.head, scan.used_at, scan.used_revision), [t.start_snapshot() for t in scan.tables])
+        for scan in state.scans.open
+        if state.format_level >= SCANS_LEVEL
+    ]
     counts = {KEYS: 0, ROWS: 0}
     try:
         yield b""
@@ -98,25 +107,33 @@ def encode_snapshot(
         for batch in _split(events, lambda event: len(event[2]) + len(event[3])):
             yield pack_chunk(HISTORY, batch)
         for kind, iterator in (KEYS, key_iterator), (ROWS, row_iterator):
-            while step := _next_keys(kind, iterator):
+            while step := _next_keys(bytes((kind,)), iterator):
                 chunk, count = step
                 counts[kind] += count
                 # A step returns no keys if all that it examined were created after the start.
                 yield chunk if count else b""
+        for scan_head, iterators in scans:
+            yield bytes((SCANS, 0)) + msgpack.packb(scan_head)
+            for table, iterator in enumerate(iterators, 1):
+                while step := _next_keys(bytes((SCANS, table)), iterator):
+                    yield step[0] if step[1] else b""
         yield pack_chunk(END, _end(len(leases), len(sessions), len(events), *counts.values()))
     finally:
         key_iterator.end()
         row_iterator.end()
+        for _, iterators in scans:
+            for iterator in iterators:
+                iterator.end()
 
 
 def _end(*counts: int) -> tuple[int, ...]:
     return counts if counts[-1] else counts[:-1]
 
 
-def _next_keys(kind: int, snapshot: SnapshotIterator) -> tuple[bytes, int] | None:
+def _next_keys(head: bytes, snapshot: SnapshotIterator) -> tuple[bytes, int] | None:
     if snapshot.ended:
         raise RuntimeError("the snapshot was cancelled when the next one started")
-    return snapshot.read_packed(bytes((kind,)), CHUNK_BYTES)
+    return snapshot.read_packed(head, CHUNK_BYTES)
 
 
 def _split(items: list[Any], size_of: Callable[[Any], int]) -> Iterator[list[Any]]:
@@ -163,6 +180,8 @@ class SnapshotLoader:
             elif kind == ROWS:
                 self._state.row_table.load_packed(chunk, 1)
                 self._state.row_table.on_loaded()
+            elif kind == SCANS:
+                self._load_scan(chunk)
             else:
                 self._load(kind, unpack_chunk(chunk))
         except CHUNK_ERRORS as error:
@@ -213,7 +232,24 @@ class SnapshotLoader:
         state.key_table.clear()
         state.row_table.clear()
         state.row_table.on_loaded()
-        state.expired_keys = ExpiredKeys()
+        state.expired_keys, state.row_table.on_change = ExpiredKeys(), None
+        state.scans = Scans(state.row_table)
+
+    def _load_scan(self, chunk: bytes) -> None:
+        """Add a scan, or a part of a table to the last scan."""
+        scans = self._state.scans
+        if chunk[1]:
+            table = scans.open[-1].tables[chunk[1] - 1]
+            scans.size -= table.size
+            table.load_packed(chunk, 2)
+            scans.size += table.size
+            return
+        head = unpack_chunk(chunk[1:])
+        if tuple(map(type, head)) != (int, int, int, bytes, bytes, bool, int, int):
+            raise ValueError("the head of a scan has a wrong field")
+        scan = Scan(*head[:6])
+        scan.used_at, scan.used_revision = head[6:]
+        scans.add(scan)
 
     def _load_keys(self, chunk: bytes) -> None:
         key_table, leases = self._state.key_table, self._state.leases

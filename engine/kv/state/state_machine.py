@@ -44,6 +44,7 @@ REJECTED_RESPONSES: dict[str, Answer] = {
     FULL: (commands.TOO_MANY, "sessions"),
 }
 """Answers to requests that the session table rejects, by the result of `SessionTable.classify`."""
+type OverwriteHook = Callable[[bytes, bytes | None], None]
 HASH_BYTES = 1 << 17
 HISTORY_SLACK = 4 << 20
 """Bytes by which the event history may exceed its limit while a log entry is being applied. It is
@@ -85,6 +86,8 @@ class KvStateMachine(StoreState):
         if time > self.time:
             self.time = time
         self.sessions.advance_time(self.time, self.limits.session_timeout)
+        if self.scans.open:
+            self.scans.drop_idle(self.time, self.revision)
         leases = self.leases
         if leases.rows or self.row_table.passed_at:
             self.expire_leases()
@@ -111,6 +114,8 @@ class KvStateMachine(StoreState):
         position = 0
         while True:
             on_change = key_table.overwrite_hook(self.revision) if key_table.snapshots else None
+            if self.scans.open:
+                on_change = self.keep_for_scans if on_change is None else self._and_scans(on_change)
             takes_ttls = self.format_level >= EXPIRY_LEVEL
             position, self.revision, history_growth, session_growth = execute_puts(
                 frames, position, answers, key_table.records, sessions.rows, history.events,
@@ -123,6 +128,15 @@ class KvStateMachine(StoreState):
                 return
             answers.append(self._apply_frame(frames[position]))
             position += 1
+
+    def _and_scans(self, hook: OverwriteHook) -> OverwriteHook:
+        """Return a function that passes an overwritten record to `hook` and to the open scans."""
+
+        def on_change(key: bytes, old: bytes | None) -> None:
+            hook(key, old)
+            self.keep_for_scans(key, old)
+
+        return on_change
 
     def _apply_frame(self, frame: bytes) -> bytes:
         """Carry out `frame`, an encoded batch of writes, in Python code, and return the encoded
@@ -246,7 +260,7 @@ class KvStateMachine(StoreState):
         self.key_table.end_snapshots()
         self.key_table.records = other.key_table.records
         self.row_table.end_snapshots()
-        self.row_table = other.row_table
+        self.row_table, self.scans = other.row_table, other.scans
         vars(self.leases).update(vars(other.leases))
         vars(self.sessions).update(vars(other.sessions))
         vars(self.history).update(vars(other.history))

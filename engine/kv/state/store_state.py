@@ -19,6 +19,7 @@ while a snapshot is partly loaded:
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Container
 from typing import Any
 
@@ -27,10 +28,18 @@ from engine.kv.containers import STRING
 from engine.kv.format_level import EXPIRY_LEVEL, FIRST_LEVEL, QUEUES_LEVEL
 from engine.kv.state.event_history import DELETE, PUT, EventHistory
 from engine.kv.state.expired_keys import ExpiredKeys
-from engine.kv.state.key_table import HEAD_BYTES, HEAD_BYTES_MAX, Head, KeyTable, pack_record
-from engine.kv.state.leases import LeaseEntry, LeaseTable
+from engine.kv.state.key_table import (
+    HEAD_BYTES,
+    HEAD_BYTES_MAX,
+    Head,
+    KeyTable,
+    pack_record,
+    unpack_head,
+)
+from engine.kv.state.leases import LeaseEntry, LeaseTable, unpack_lease
 from engine.kv.state.limits import Limits
 from engine.kv.state.row_table import RowTable
+from engine.kv.state.scans import Scans
 from engine.kv.state.sessions import SessionTable
 from engine.record import Record
 from engine.sansio import Nanos
@@ -40,6 +49,8 @@ Arguments = tuple[Any, ...]
 EXPIRE_KEYS_MAX = 250
 """Maximum number of expired keys that are deleted with one log entry, which takes about a
 millisecond. An expired lease without keys counts as one key."""
+EXPIRY = struct.Struct("<QQQ")
+"""Expiry of a key that a scan keeps: the ttl, the deadline and the Unix deadline of its lease."""
 
 
 class StateInfo(Record):
@@ -100,6 +111,7 @@ class StoreState:
         self.history = EventHistory()
         self.replaced = ReplacedRecords()
         """Records that the events of the history overwrote or deleted: see `old_revisions`."""
+        self.scans = Scans(self.row_table)
         self.outbox: list[tuple[bytes, bytes]] | None = None
         """List to which Redis pub/sub messages are appended, as (channel, text), when their log
         entry is applied; None to discard them. It is not replicated."""
@@ -139,6 +151,8 @@ class StoreState:
         (a Redis hash, list, …), its members are removed, unless the container's ID is in `kept`."""
         head = self.key_table.head(key)
         version = head.version + 1
+        if self.scans.open:
+            self.keep_for_scans(key, self.key_table.records.get(key))
         if head.kind or head.lease:
             self._release(key, head, lease, kept)
         if lease and head.lease != lease:
@@ -162,11 +176,25 @@ class StoreState:
             return False
         if head.kind or head.lease:
             self._release(key, head, 0, kept)
+        if self.scans.open:
+            self.keep_for_scans(key, self.key_table.records[key], True)
         self.replaced.add(revision, key, self.key_table.records[key])
         self.key_table.remove(key)
         self.history.add(revision, DELETE, key, b"")
         self.revision = revision
         return True
+
+    def keep_for_scans(self, key: bytes, old: bytes | None, is_removed: bool = False) -> None:
+        """Pass the record of a key that is about to be written or removed to the open scans."""
+        self.scans.on_key_change(key, old, is_removed, self.expiry_of)
+
+    def expiry_of(self, record: bytes) -> bytes | None:
+        """Return the `EXPIRY` of a current record, or None if it has no lease. `execute_puts` may
+        already have released that lease."""
+        if not (number := unpack_head(record).lease):
+            return None
+        lease = unpack_lease(number, self.leases.rows.get(number) or self.leases.released[number])
+        return EXPIRY.pack(lease.ttl, lease.deadline, self.row_table.own_lease(number) or 0)
 
     def _release(self, key: bytes, head: Head, new_lease: int, kept: Container[bytes]) -> None:
         """Clean up before a key is overwritten or deleted: remove the rows of its container unless
@@ -189,6 +217,8 @@ class StoreState:
         """Detach a key from its lease. If the lease was created only for a key's expiry, and now
         has no keys, remove the lease too. From format level 5 on, such a lease is remembered in
         `LeaseTable.released` if it has not ended yet."""
+        if self.scans.open:  # they need the lease, which may be gone when the key changes
+            self.keep_for_scans(key, self.key_table.records[key])
         self.leases.detach(lease, key)
         if self.expired_keys.is_started:
             self.expired_keys.discard(key)
@@ -348,3 +378,4 @@ class StoreState:
         assert all(map(self.is_key_expired, self.expired_keys.keys)), "a live key is hidden"
         containers = filter(None, map(self.key_table.container_id, records))
         self.row_table.check(containers, self.leases.rows)
+        assert self.scans.size == sum([scan.size for scan in self.scans.open]), "scans miscounted"

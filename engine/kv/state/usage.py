@@ -54,7 +54,8 @@ def saved_history_bytes(state: StoreState) -> int:
 
 def snapshot_bytes(state: StoreState) -> int:
     """Estimate the size of a snapshot of this state."""
-    return state.size + saved_history_bytes(state) + _overhead(state) // DISK_OVERHEAD_SHARE
+    kept = saved_history_bytes(state) + state.scans.size
+    return state.size + kept + _overhead(state) // DISK_OVERHEAD_SHARE
 
 
 def usage_of(served: Iterable[StoreState], moving: Iterable[StoreState]) -> Usage:

@@ -14,6 +14,7 @@ from engine.kv.state.effects import apply_effects
 from engine.kv.state.leases import CLIENT_LEASE_ID_MAX, TTL_MS_MAX
 from engine.kv.state.limits import with_changes
 from engine.kv.state.live_range import LiveRange
+from engine.kv.state.past_reads import hold
 from engine.kv.state.store_state import EXPIRE_KEYS_MAX, Arguments, StoreState
 from engine.kv.state.usage import LEASE_OVERHEAD
 
@@ -278,6 +279,12 @@ def compact(state: StoreState, arguments: Arguments) -> Answer:
     return commands.OK, state.revision, state.history.compacted
 
 
+def scan(state: StoreState, arguments: Arguments) -> Answer:
+    """Carry out SCAN: open, advance or close a scan on all replicas."""
+    state.adopt_group_level()
+    return hold(state, arguments)
+
+
 def end_session(state: StoreState, _: Arguments) -> Answer:
     """Return OK for END_SESSION. The session itself is ended by the caller, when it stores this
     answer in the session table."""
@@ -301,6 +308,7 @@ WRITE_HANDLERS: dict[int, Callable[[StoreState, Arguments], Answer]] = {
     commands.EFFECTS: apply_effects,
     commands.PUT_TTL: put_with_ttl,
     commands.EXPIRE: expire,
+    commands.SCAN: scan,
 }
 """Handlers of all write commands except transactions (`txn`)."""
 TXN_WRITE_HANDLERS: dict[int, Callable[[StoreState, int, Arguments], Answer]] = {

@@ -168,5 +168,4 @@ def _copy_store(entry: InputFile, job: Job, file: IO[bytes]) -> None:
         )
     from engine.mapreduce.inputs.store_source import save_keys
 
-    url, folder = parse_store_url(entry.source), os.path.dirname(file.name)
-    save_keys(url, file, folder, as_pairs=job.records in ("pairs", "auto"))
+    save_keys(parse_store_url(entry.source), file, as_pairs=job.records in ("pairs", "auto"))

@@ -43,6 +43,7 @@ from engine.kv.sharding import (
 from engine.kv.state.leases import LeaseTable
 from engine.kv.state.limits import Limits
 from engine.kv.state.row_table import FIRST_CONTAINER
+from engine.kv.state.scans import Scan
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import ReadClock, StateInfo
 from engine.sansio import Link, Nanos
@@ -509,6 +510,7 @@ def split_store(store: KvStateMachine, command: EnableSharding) -> GroupState | 
         machines[shard_of(event[2], command.shard_count)].history.add(*event)
     for row in store.replaced.after(0):
         machines[shard_of(row[1], command.shard_count)].replaced.add(*row)
+    _split_scans(store, machines)
     _split_leases(store, machines)
     if store.format_level >= EFFECTS_LEVEL:
         _split_rows(store, machines)
@@ -516,6 +518,16 @@ def split_store(store: KvStateMachine, command: EnableSharding) -> GroupState | 
         machine.trim_history()
         state._serve(shard, machine, 0)
     return state
+
+
+def _split_scans(store: KvStateMachine, machines: list[KvStateMachine]) -> None:
+    """Open a store's scans in each of its shards, without the members of containers."""
+    for scan in store.scans.open:
+        tables = [table.records.split(len(machines)) for table in (scan.keys.hidden, scan.keys.old)]
+        for machine, hidden, old in zip(machines, *tables, strict=True):
+            part = Scan(scan.number, scan.revision, store.time, scan.start, scan.end, False)
+            part.keys.hidden.records, part.keys.old.records = hidden, old
+            machine.scans.add(part)
 
 
 def _split_rows(store: KvStateMachine, machines: list[KvStateMachine]) -> None:

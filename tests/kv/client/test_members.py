@@ -13,12 +13,13 @@ from kv.effects import GROUPS, SAMPLES, effects, numbered_rows, sample, write_ro
 from kv.machine_requests import read, run_request
 from kv.state.test_effects import apply, machine  # noqa: F401
 
-from engine.errors import RefusedError, UsageError
+from engine.errors import UsageError
 from engine.kv import commands as c
 from engine.kv.client import KeyValue, key_records, operations
-from engine.kv.client.consumer_groups import owned_rows, reconcile
+from engine.kv.client.consumer_groups import owned_rows
 from engine.kv.client.key_records import format_records, parse_records
 from engine.kv.client.members import page_of, read_members
+from engine.kv.client.reads import Attempt
 from engine.kv.containers import LIST, STREAM
 from engine.kv.state.state_machine import KvStateMachine
 
@@ -36,10 +37,10 @@ def run(state: KvStateMachine, between: Callable[[int], Any], *, consistent: boo
     steps, results = read_members("q", local=False, consistent=consistent), None
     for number in count():
         try:
-            (request,) = steps.send(results)
+            step = steps.send(results)
         except StopIteration as stop:
             return stop.value
-        results = [run_request(state, request)]
+        results = None if isinstance(step, Attempt) else [run_request(state, *step)]
         if command := between(number):
             apply(state, command)
     raise AssertionError
@@ -55,11 +56,6 @@ def test_read_starts_again_after_a_change(queue: KvStateMachine) -> None:
     assert found == list(numbered_rows(26))[1:]
 
 
-def test_busy_queue_is_refused_by_default(queue: KvStateMachine) -> None:
-    with pytest.raises(RefusedError, match=r"list 'q' changes faster .* consistent=False"):
-        run(queue, pop_and_push)
-
-
 def test_busy_queue_is_read_without_gaps_on_request(queue: KvStateMachine) -> None:
     numbers = list(map(int, run(queue, pop_and_push, consistent=False)))
     assert len(numbers) >= 25
@@ -67,8 +63,10 @@ def test_busy_queue_is_read_without_gaps_on_request(queue: KvStateMachine) -> No
 
 
 def test_pages_of_different_containers_are_never_joined(queue: KvStateMachine) -> None:
-    with pytest.raises(RefusedError, match="is replaced faster"):
-        run(queue, lambda n: effects(write_rows(b"q", 3 + n, numbered_rows(25))), consistent=False)
+    def replace(number: int) -> Any:
+        return effects(write_rows(b"q", 3 + number, numbered_rows(25, b"%d" % number)))
+
+    assert len(set(run(queue, replace, consistent=False).values())) == 1
 
 
 def test_key_that_is_deleted_between_pages_does_not_exist(queue: KvStateMachine) -> None:
@@ -120,24 +118,6 @@ def test_groups_are_read_only_on_request(machine: KvStateMachine) -> None:  # no
     assert list(read(machine, (c.MEMBERS, b"q", b"", 0))[0][-2]) == list(plain)
     assert run_request(machine, page_of(b"q", b"")).rows == grouped
     assert [name for name, _ in run(machine, lambda _: None)] == ["1-0", "7-0"]
-
-
-def test_stream_of_several_moments_is_exported_as_a_valid_one() -> None:
-    """After the head, `g` has got a new consumer and a new entry."""
-    head = {**SAMPLES["stream"]["stream"], "last_id": "1-0", "max_deleted_id": "0-0"}
-    first, later = parse(
-        sample("q", "stream", stream=head, members=[]),
-        sample("q", "stream", **GROUPS),
-    )
-    rows = {row: value for row, value in later.rows.items() if not row.endswith(b"ga")}
-    record = later._replace(rows=reconcile(rows | {b"": first.rows[b""]}))
-    line = json.loads(format_records([record]))
-    assert parse(line) == [record]
-    assert (line["members"], line["groups"]) == (
-        [["1-0", ["f", "v"]]],
-        [["g", "1-0", None], GROUPS["groups"][1]],
-    )
-    assert line["pending"] == GROUPS["pending"][:1]
 
 
 @pytest.mark.parametrize(

@@ -15,10 +15,8 @@ from engine.kv.client import operations, reads
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.shard_operations import (
     divide,
-    earlier_revision,
     find_shard,
     merge,
-    pack_revisions,
 )
 from engine.kv.format_level import EXPIRY_LEVEL
 from engine.kv.state import old_revisions
@@ -179,9 +177,3 @@ def test_replaced_records_are_dropped_with_the_history() -> None:
     write(machine, c.delete(b"a"), c.delete(b"b"))
     with pytest.raises(Compacted, match="the oldest one available is 1003"):
         run(reads.get_at("a", 1002), machine)
-
-
-def test_earlier_revision_is_taken_for_each_shard() -> None:
-    assert earlier_revision(7, 5) == 5
-    first, second = pack_revisions([1, 90, 3]), pack_revisions([2, 8, 3])
-    assert earlier_revision(first, second) == pack_revisions([1, 8, 3])

@@ -19,7 +19,7 @@ from support import WATCHDOG, import_or_skip
 from engine.errors import EngineError, UsageError
 from engine.kv import commands
 from engine.kv.aio import AsyncStore
-from engine.kv.client import Store, operations, reads
+from engine.kv.client import Store, operations, reads, scans
 
 np = import_or_skip("numpy", "test-extras")
 SENTENCE = r"^[^\n]{20,200}\.$"
@@ -88,7 +88,7 @@ def parameters_of(path: str, function: Callable[..., Any]) -> dict[str, Any]:
     """Return a valid argument for each parameter of a function."""
     names = [*inspect.signature(function).parameters]
     if "options" in names:
-        names = [*names[:-1], *reads.RangeOptions.__annotations__]
+        names = [*names[:-1], *scans.RangeOptions.__annotations__]
     found = {}
     for name in names:
         known = [end for end in GOOD if f".{path}.{name}".endswith(f".{end}")]

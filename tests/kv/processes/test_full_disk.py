@@ -6,6 +6,7 @@ import json
 import os
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,7 @@ from store_checks import stopped_and_checked
 from support import IN_CI, WATCHDOG, engine, eventually
 
 from engine.errors import ConnectionFailed, EngineError, NoSpaceError, OutcomeUnknown
+from engine.kv.client import operations
 from engine.kv.client.store import Store
 from engine.kv.cluster_file import read_cluster_file
 from engine.kv.hosts.folders import host_folders
@@ -93,6 +95,24 @@ def succeed(*words: object, **options: Any) -> dict[str, Any]:
     assert ran.code == 0, ran
     result: dict[str, Any] = json.loads(ran.out)
     return result
+
+
+def test_scan_on_a_full_disk_keeps_its_state_while_it_deletes(disk: Path) -> None:
+    succeed("kv", "up", "--dir", disk / "store", "--detach", "--replicas", 1)
+    keys = [b"key%02d" % number for number in range(25)]
+    with (
+        Store(disk / "store", timeout=WATCHDOG) as store,
+        Store(disk / "store", timeout=2) as hasty,
+    ):
+        store.run(operations.configure({"history_events": 1}))
+        store.put_many(dict.fromkeys(keys, VALUE))
+        for value in VALUE, bytes(1000), b"":
+            until_refused(disk, partial(hasty.put, "blob", value))
+        rows = store.prefix("key")
+        next(rows)
+        assert store.delete_prefix("key") == len(keys)
+        assert [row.key for row in rows] == keys[1:]
+        until_accepted(disk, lambda: store.put("blob", VALUE))
 
 
 def test_overwriting_ten_keys_never_fills_a_shared_disk(disk: Path) -> None:

@@ -96,7 +96,7 @@ def test_reader_gets_ranges_watches_and_lists(server: Server) -> None:
 
 
 def test_every_write_is_refused_in_every_mode(server: Server) -> None:
-    assert {command[0] for command in ALL_WRITES} == set(WRITES)
+    assert {command[0] for command in ALL_WRITES} == set(WRITES) - {commands.SCAN}
     last = server.last_entry()
     with server.store("reader") as reader:
         for mode in (WRITE, READ, LOCAL):
@@ -163,3 +163,14 @@ def test_list_of_keys_hides_readers_from_releases_without_the_role(server: Serve
     assert [line for line in text.splitlines() if key in line] == [f"#+ reader {key} reader"]
     assert parse_allowed(f"reader {key} a")[key].role == parse_allowed(text)[key].role == "reader"
     assert parse_allowed(f"#+ client {key} a\n#reader {key} a\n#+ a comment") == {}
+
+
+def test_scan_of_a_reader_keeps_its_state(server: Server) -> None:
+    with server.store("reader") as reader, server.store("writer") as writer:
+        writer.put_many({f"scan/{name}": bytes(600_000) for name in "abc"})
+        last, rows = server.last_entry(), reader.prefix("scan/")
+        next(rows)
+        assert server.last_entry() > last, "the other replicas would not know the scan"
+        writer.delete_prefix("scan/")
+        writer.compact(writer.info().revision)
+        assert [row.key for row in rows] == [b"scan/b", b"scan/c"]

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import random
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from mapreduce.input_jobs import collected, leave_killed_job, records, request
 from shards.running_store import sharded_store
-from support import WATCHDOG, ci_or_full, engine
+from support import WATCHDOG, engine
 
 from engine.errors import ConnectionFailed, JobFailed, UsageError
-from engine.kv import commands
-from engine.kv.client import Store
+from engine.kv.client import Compacted, Store
 from engine.mapreduce import Job
 from engine.mapreduce.client import Request, run
 from engine.mapreduce.inputs import store_source
@@ -82,50 +80,27 @@ def test_keys_are_pairs_or_lines_of_the_first_start(store):
     assert [pair for _, pair in collected()] == [("a/1", "é\nx"), ("a/2", b"\xff")]
 
 
-def test_keys_are_of_one_revision_while_transactions_change_them(store, monkeypatch):
-    """Between two pages, transactions write and delete keys before and after the read position.
+def test_keys_are_of_one_revision_while_clients_change_them(store, monkeypatch):
+    old, pair = {f"k{number}": "x" * 600_000 for number in range(6)}, store_source._pair
 
-    The keys of a group have one hash tag. Each group must be read as it was at some moment.
-    """
-    read_page, groups = Store.page, ("{a}", "{b}")
-    state = {group: {} for group in groups}
-    compact = False
+    def change_and_pair(row):
+        store.put_many(dict.fromkeys([*old, "k3+"], "new"))
+        store.delete("k5")
+        store.compact(store.info().revision)
+        return pair(row)
 
-    def change(group: str, kind: str) -> None:
-        operations = []
-        for number in rng.sample(range(10), 3):
-            key = f"k{number}{group}"
-            if kind == "delete" or (kind == "any" and rng.random() < 0.4):
-                operations.append(commands.delete(key.encode()))
-                state[group].pop(key, None)
-            else:
-                state[group][key] = str(rng.random())
-                operations.append(commands.put(key.encode(), state[group][key].encode()))
-        store.txn([], operations)
-        moments[group].append(dict(state[group]))
+    store.put_many(old)
+    monkeypatch.setattr(store_source, "_pair", change_and_pair)
+    assert not run(request("kv://store?prefix=k")).warnings
+    assert [(key, value == old[key]) for _, (key, value) in collected()] == [(k, True) for k in old]
 
-    def read_page_and_write(self, start, end):
-        page = read_page(self, start, end, 3)
-        if compact or rng.random() < 0.6:
-            change(rng.choice(groups), kind)
-        if compact:
-            store.compact(store.put("other", "") and store.info().revision)
-        return page
 
-    monkeypatch.setattr(Store, "page", read_page_and_write)
-    for seed in range(ci_or_full(24, 600)):
-        rng, moments = random.Random(seed), {group: [] for group in groups}
-        for group in groups * 2:
-            change(group, "put")
-        moments = {group: [dict(state[group])] for group in groups}
-        kind = ("any", "delete", "put")[seed % 3]
-        assert not run(request("kv://store?prefix=k")).warnings, seed
-        found = [pair for _, pair in collected()]
-        assert found == sorted(dict(found).items()), seed
-        for group in groups:
-            assert {key: value for key, value in found if group in key} in moments[group], seed
+def test_job_fails_if_the_store_drops_its_scan(store, monkeypatch):
+    def fail(row):
+        raise Compacted(1)
 
-    compact = True
+    store.put("k", "v")
+    monkeypatch.setattr(store_source, "_pair", fail)
     with pytest.raises(JobFailed, match="changes faster than its keys can be read at one revision"):
         run(request("kv://store?prefix=k"))
 
