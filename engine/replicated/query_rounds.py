@@ -33,7 +33,7 @@ UNWANTED_QUERY = "a query was ended, since its client no longer waited"
 RUNNING_QUERY = "a slow query was running on the leader, which runs one at a time"
 UNWANTED_AFTER: Nanos = 8 * SECOND
 """A running query is killed if its client has not resent it for this long. A client that is still
-waiting resends it at least every 3.2 s."""
+waiting resends it at least every 3.8 s."""
 
 
 class QueryRequestHandler(KvRequestHandler):

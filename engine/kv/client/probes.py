@@ -32,13 +32,15 @@ UNREACHABLE_AFTER: Nanos = 2 * SECOND
 """Times without any message from a replica after which the control connection is used, and after
 which the replica counts as unreachable. Opening that connection takes six round trips."""
 PENDING_MAX = 256
+READ_PROBE = commands.lease_get(0)
+WRITE_PROBE = commands.request(b"", 1, commands.txn((), ()))
+"""Requests that change nothing, have short answers, and that every client may send."""
 
 
 def probe_request(mode: int, number: int) -> ClientRequest:
-    """Return a request of this mode that changes nothing, and that every client may send."""
-    nothing = commands.request(b"", 1, (commands.TXN, (), (), ()))
-    command = nothing if mode == WRITE else commands.get_info()
-    return ClientRequest(mode, commands.pack_frame(number, command))
+    """Return a probe of this mode."""
+    probe = WRITE_PROBE if mode == WRITE else READ_PROBE
+    return ClientRequest(mode, commands.pack_frame(number, probe))
 
 
 class Probe(Record):

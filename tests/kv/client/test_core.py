@@ -21,7 +21,7 @@ from engine.kv.client.core import (
     ClientCore,
 )
 from engine.kv.client.pending_requests import PendingRequest
-from engine.kv.client.probes import PENDING_MAX
+from engine.kv.client.probes import PENDING_MAX, READ_PROBE
 from engine.kv.client.watches.watch_registry import CHECK_INTERVAL
 from engine.kv.messages import (
     LOCAL,
@@ -315,7 +315,7 @@ def test_request_is_repeated_with_the_same_sequence_at_a_new_leader(client: Clie
 def prove_loss(client: ClientHarness) -> Nanos:
     """Answer the next probe of a client with one server. Return how long it took to be sent."""
     started = client.now
-    while not client.frames() or client.frame()[2][1:] != (c.get_info(),):
+    while not client.frames() or client.frame()[2][1:] != (READ_PROBE,):
         client.step(later=MS)
     client.answer(SERVERS[0], client.frame()[2][0], OK)
     return client.now - started
@@ -599,7 +599,7 @@ def test_large_requests_wait_for_the_window() -> None:
     client.submit(*[c.put(b"k", bytes(core_module.WINDOW_BYTES // 5))] * 6, timeout=60 * SECOND)
     client.step()
     _, _, (number, search) = client.frame()
-    assert search == c.get_info()
+    assert search == READ_PROBE
     client.answer(SERVERS[0], number, OK)
     sent = client.sent
     assert len(sent) == 4

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -33,11 +34,14 @@ from engine.kv.messages import (
 from engine.kv.server.level_negotiation import ReserveLevel
 from engine.replica.client import AdminClient
 from engine.replica.client_messages import Rejected
+from engine.replica.forwarding import Forwarding
 from engine.replica.rights import ADMIN, CLIENT, OPERATOR, PEER, READER, RIGHTS, ROLES, refusal
 from engine.replicated.calls import CALL
+from engine.sansio import peer
 from engine.storage.member_dir import create_member_dir
 from engine.wire.codec import class_by_kind
 from engine.wire.dialer import Dialer
+from engine.wire.key_roles import LINK_CLASSES
 
 CONNECTIONS = {
     READER: ("clients", "client", "reader"),
@@ -172,6 +176,17 @@ def test_redis_commands_need_a_writer(replica: Replica, role: str, is_refused: b
         response = dialer.receive(WATCHDOG)
     assert type(response) is ClientResponse
     assert (b"has the role" in response.frames[0]) == is_refused
+
+
+@pytest.mark.parametrize(("role", "is_refused"), [(READER, True), (CLIENT, False)])
+@pytest.mark.parametrize("replica", ["store"], indirect=True)
+def test_forwarded_write_needs_a_writer(replica: Replica, role: str, is_refused: bool) -> None:
+    follower = SimpleNamespace(leader=1, node_id=2, link=lambda _: peer("leader"))
+    write = next(requests_with(commands.put(b"k", b"v")))
+    send = Forwarding().forward(follower, LINK_CLASSES[role]("client", 7), write)
+    with replica.connect(PEER) as dialer:
+        dialer.send(send.message)
+        assert (b"has the role" in dialer.receive(WATCHDOG).body) == is_refused
 
 
 def reasons_for(dialer: Dialer, message: object) -> list[str]:

@@ -9,6 +9,7 @@ from typing import Any
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kv import commands
+from engine.kv.client.probes import READ_PROBE, WRITE_PROBE
 from engine.kv.messages import (
     EXECUTE,
     WRITE,
@@ -99,8 +100,11 @@ class NativeClient(Client):
         elif isinstance(content, ClientRequest | ClientRequests) and content.mode != EXECUTE:
             with suppress(ValueError, TypeError, LookupError):  # the store will refuse it
                 for number, *rows in _frames(content):
+                    # Probes belong to no call. They always pass, so that the client repeats what a
+                    # fault has dropped, which shows that it still waits.
+                    calls = [] if rows in ([READ_PROBE], [WRITE_PROBE]) else rows
                     self._frames[number] = [
-                        self._calls.request(row, content.mode, number) for row in rows
+                        self._calls.request(row, content.mode, number) for row in calls
                     ]
                     found += self._frames[number]
         return found
@@ -112,7 +116,7 @@ class NativeClient(Client):
                 self._calls.on_rejected(self._frames.pop(number, []))
         elif isinstance(content, ClientResponse):
             for number, *answers in _frames(content):
-                requests = self._frames.pop(number, None) or [Request("", b"") for _ in answers]
+                requests = self._frames.pop(number, [Request("", b"") for _ in answers])
                 found += [_reply(*pair) for pair in zip(requests, answers, strict=False)]
         return found
 

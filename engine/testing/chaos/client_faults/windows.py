@@ -19,9 +19,9 @@ PASS, DROP, HOLD, BREAK = range(4)
 reset its connection."""
 OUTAGE_SECONDS = 11.0
 """Longest outage by default: a little more than the default timeout of `Store`."""
-SILENCE_SECONDS = 4.0
+SILENCE_SECONDS = 4.5
 """Time without a retry after which a native client counts as having given up. A client that is
-still waiting retries within 3.2 s."""
+still waiting retries within 3.8 s."""
 WAITING_ATTEMPTS = 4
 REDIS_RETRIES = 11
 """Number of refused attempts of one Redis command after which an outage ends. redis-py retries 10
