@@ -602,6 +602,18 @@ def get_info() -> Command:
     return (INFO,)
 
 
+READ_PROBE: Command = LEASE_GET, 0
+WRITE_PROBE: Command = request(b"", 1, (TXN, (), (), ()))
+"""Requests that change nothing, have short answers, and that every client may send: see
+`engine.kv.client.probes`."""
+_PROBE_ENDS = msgpack.packb(READ_PROBE), msgpack.packb(WRITE_PROBE)
+
+
+def is_probe(frame: bytes) -> bool:
+    """Return whether the only request of a frame is a probe."""
+    return frame.startswith(b"\x92") and frame.endswith(_PROBE_ENDS) and len(frame) <= 20
+
+
 # --- keys -----------------------------------------------------------------------------------------
 
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.kv.commands import is_probe
 from engine.kv.server.request_handler import Frames, KvRequestHandler
 from engine.kv.validation import unpack_frame, well_formed_read
 from engine.raft.node import NO_NODE
@@ -33,7 +34,8 @@ UNWANTED_QUERY = "a query was ended, since its client no longer waited"
 RUNNING_QUERY = "a slow query was running on the leader, which runs one at a time"
 UNWANTED_AFTER: Nanos = 8 * SECOND
 """A running query is killed if its client has not resent it for this long. A client that is still
-waiting resends it at least every 3.8 s."""
+waiting resends it at least every 3.8 s, once its probes are answered."""
+PROBES_HELD_FOR: Nanos = 2 * SECOND
 
 
 class QueryRequestHandler(KvRequestHandler):
@@ -69,12 +71,11 @@ class QueryRequestHandler(KvRequestHandler):
         raise NotImplementedError
 
     def _answer_reads(self) -> None:
-        reads = self._confirmed_reads
-        queries = [one for one in reads if QUERY_PREFIX in one[1]]
+        queries, others = self._split_reads(self._confirmed_reads)
         if has_queries := bool(queries):
             links = {link for link, _ in queries}
             self._rounds.append(((self.slowlog.read_round, self.slowlog.now), queries))
-            self._confirmed_reads = [one for one in reads if QUERY_PREFIX not in one[1]]
+            self._confirmed_reads = others
             if self._is_running:
                 self._explain_wait(links)
             if self._is_running and _requests_in(queries) & _requests_in(self._rounds[0][1]):
@@ -89,6 +90,25 @@ class QueryRequestHandler(KvRequestHandler):
         else:
             self._held_until = self.replica.environment.now() + SLOW_QUERY
         self._run_next()
+
+    def _split_reads(self, reads: Frames) -> tuple[Frames, Frames]:
+        """Return the reads that go to the query process, and the others. A client's probe stays
+        behind its query, since an earlier answer would make the client repeat the query."""
+        now = self.replica.environment.now()
+        waiting = {
+            link
+            for (_, confirmed_at), frames in self._rounds
+            for link, frame in frames
+            if now - confirmed_at < PROBES_HELD_FOR and QUERY_PREFIX in frame
+        }
+        queries, others = [], []
+        for link, frame in reads:
+            if QUERY_PREFIX in frame or (link in waiting and is_probe(frame)):
+                queries.append((link, frame))
+                waiting.add(link)
+            else:
+                others.append((link, frame))
+        return queries, others
 
     def _explain_wait(self, links: set[Link]) -> None:
         """If the current batch of queries is slow, notify the clients at `links` that their queries
@@ -205,7 +225,7 @@ class QueryRequestHandler(KvRequestHandler):
 def _requests_in(frames: Frames) -> set[tuple[Link, bytes]]:
     """Return (client connection, encoded request) for each request in the well-formed frames of
     reads among `frames`."""
-    messages = [(link, unpack_frame(frame)) for link, frame in frames]
+    messages = [(link, unpack_frame(frame)) for link, frame in frames if not is_probe(frame)]
     return {
         (link, msgpack.packb(request))
         for link, message in messages

@@ -280,7 +280,7 @@ class Cluster:
     def send(self, member: ScriptedMember, send: Send) -> list[str]:
         message = send.message
         if send.link != peer(send.link.principal):
-            return []  # control connections are the subject of test_slow_links.py
+            return []  # control connections are the subject of the simulation `links`
         if isinstance(message, WithEntries):
             request, disk = message.message, member.disk.written
             indexes = range(request.previous + 1, message.last + 1)

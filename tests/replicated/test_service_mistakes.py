@@ -14,14 +14,18 @@ from store_checks import statuses_of, stopped_and_checked, stores_checked  # noq
 from support import WATCHDOG, engine, eventually, import_or_skip
 
 from engine.errors import ConnectionFailed, RefusedError
+from engine.kv import commands
 from engine.kv.admin import backup
 from engine.kv.admin.cluster_control import current_leader
 from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.cluster_config import load_cluster
+from engine.kv.messages import READ, ClientRequests
 from engine.replica.client import AdminClient
 from engine.replicated import MethodFailed, Replicas, connect, connect_async
+from engine.replicated.calls import QUERY_PREFIX
 from engine.replicated.definition import load_class
 from engine.storage.result_file import ResultFile
+from engine.wire.dialer import Dialer
 
 CLASSES = Path(__file__).with_name("example_classes.py")
 examples = sys.modules[load_class(f"{CLASSES}:Box").cls.__module__]
@@ -97,6 +101,20 @@ def test_slow_query_runs_once_while_the_leader_goes_on(tmp_path, gate):
             file.write("done")
         assert (report.result(), ledger.accounts()) == ("done", ["ann"])
         assert logs_of(data).count("report runs") == 1
+
+
+def test_probe_does_not_overtake_a_query(tmp_path):
+    """Its answer would make the client repeat the query."""
+    query, answered = commands.get(QUERY_PREFIX + b"missing\0"), []
+    frames = commands.pack_frame(1, query), commands.pack_frame(2, commands.READ_PROBE)
+    with Replicas(Ledger, tmp_path, 1), connect(Ledger, tmp_path, timeout=WATCHDOG) as ledger:
+        ledger.accounts()
+        with Dialer(load_cluster(str(tmp_path))[0].client, role="client") as dialer:
+            dialer.connect(WATCHDOG)
+            dialer.send(ClientRequests(READ, frames))
+            while len(answered) < 2:
+                answered += map(commands.unpack_answers, dialer.receive(WATCHDOG).frames)
+    assert [number for number, _ in answered] == [1, 2]
 
 
 def test_query_that_never_ends_or_ends_its_process_stops_no_other(tmp_path, gate):

@@ -28,7 +28,7 @@ from engine.kv.client.pending_requests import (
     all_done,
     earliest_deadline,
 )
-from engine.kv.client.probes import PROBE_AFTER, READ_PROBE, UNREACHABLE_AFTER, Probe, Probes
+from engine.kv.client.probes import PROBE_AFTER, UNREACHABLE_AFTER, Probe, Probes
 from engine.kv.client.watches.watch_registry import WATCH_MESSAGES, WatchRegistry
 from engine.kv.messages import (
     FRAME_BYTES_MAX,
@@ -548,7 +548,7 @@ class ClientCore:
     def _ask_for_leader(self, waiting: PendingRequest) -> None:
         """Find the leader with a small request, for which the request `waiting` waits."""
         if self._leader_search is None or self._leader_search.done:
-            self._leader_search = PendingRequest(READ, READ_PROBE, self.now, None)
+            self._leader_search = PendingRequest(READ, commands.READ_PROBE, self.now, None)
             self._leader_search.deadline = waiting.deadline
             self._unsent.insert(0, self._leader_search)
         waiting.rejection = self._leader_search.rejection

@@ -32,14 +32,11 @@ UNREACHABLE_AFTER: Nanos = 2 * SECOND
 """Times without any message from a replica after which the control connection is used, and after
 which the replica counts as unreachable. Opening that connection takes six round trips."""
 PENDING_MAX = 256
-READ_PROBE = commands.lease_get(0)
-WRITE_PROBE = commands.request(b"", 1, commands.txn((), ()))
-"""Requests that change nothing, have short answers, and that every client may send."""
 
 
 def probe_request(mode: int, number: int) -> ClientRequest:
     """Return a probe of this mode."""
-    probe = WRITE_PROBE if mode == WRITE else READ_PROBE
+    probe = commands.WRITE_PROBE if mode == WRITE else commands.READ_PROBE
     return ClientRequest(mode, commands.pack_frame(number, probe))
 
 

@@ -219,10 +219,11 @@ class SlowLog:
 
         The record has their count and the details of the first one that is not a retry of an
         already logged request; if all are retries, no record is added. Malformed frames, which have
-        an empty answer, are not counted.
+        an empty answer, and the probes of clients are not counted.
         """
         late_positions = range(min(in_flight.count_before(now - self.threshold), len(frames)))
         slow = [position for position in late_positions if answers is None or answers[position]]
+        slow = [position for position in slow if not commands.is_probe(frames[position][1])]
         count = count_requests([frames[position][1] for position in slow])
         self.count += count
         with_requests = (position for position in slow if count_requests((frames[position][1],)))
@@ -298,4 +299,6 @@ def _key(arguments: Sequence[object]) -> bytes:
 
 def client_name(link: Link) -> str:
     """Return the authenticated name of a client, or else its role and number."""
+    if link.node < 0:
+        return link.principal or f"{link.role} behind a follower"
     return link.principal or (f"{link.role} {link.node}" if link.node else link.role)

@@ -21,7 +21,7 @@ from engine.kv.client.core import (
     ClientCore,
 )
 from engine.kv.client.pending_requests import PendingRequest
-from engine.kv.client.probes import PENDING_MAX, READ_PROBE
+from engine.kv.client.probes import PENDING_MAX
 from engine.kv.client.watches.watch_registry import CHECK_INTERVAL
 from engine.kv.messages import (
     LOCAL,
@@ -33,7 +33,7 @@ from engine.kv.messages import (
     Time,
     Watch,
 )
-from engine.replica.client_messages import Rejected
+from engine.replica.client_messages import Forward, Rejected
 from engine.sansio import SECOND, Event, LinkChanged, Nanos, Received, peer
 
 SERVERS = ("ipc:///a", "ipc:///b", "ipc:///c")
@@ -312,10 +312,71 @@ def test_request_is_repeated_with_the_same_sequence_at_a_new_leader(client: Clie
     assert (write.answer, write.send_count) == (OK, 2)
 
 
+def test_slow_request_is_not_repeated_while_its_leader_is_alive(client: ClientHarness) -> None:
+    client.learn_members()
+    (write,) = client.submit(put(), timeout=100 * SECOND)
+    client.step()
+    for _ in range(3000):
+        for address, message in client.step(later=10 * MS):
+            if type(message) is GetTime:
+                client.receive(address, Time(MEMBERS[address], 0, TIME))
+            elif address != SERVERS[0]:
+                client.reject(address, msgpack.unpackb(message.frame)[0], MEMBERS[SERVERS[0]])
+    assert write.send_count == 1
+
+
+def test_only_a_probe_of_the_same_mode_proves_that_a_write_is_lost() -> None:
+    client = ClientHarness(SERVERS[:1])
+    (write,) = client.submit(put())
+    (read,) = client.submit(c.get(b"k"), mode=READ)
+    client.step()
+    client.step(later=2 * PROBE_AFTER)
+    probes = {mode: frame[0] for _, mode, frame in client.frames()}
+    client.answer(SERVERS[0], probes[READ], OK)
+    assert (write.send_count, read.send_count) == (1, 2)
+    client.answer(SERVERS[0], probes[WRITE], OK)
+    assert (write.send_count, read.send_count) == (2, 2)
+
+
+def test_probe_says_nothing_about_later_requests(client: ClientHarness) -> None:
+    client.submit(put())
+    client.step()
+    client.step(later=2 * PROBE_AFTER)
+    (probe,) = [frame[0] for address, _, frame in client.frames() if address == SERVERS[0]]
+    (later,) = client.submit(put())
+    client.step()
+    client.answer(SERVERS[0], probe, OK)
+    assert later.send_count == 1
+
+
+def test_local_read_leaves_a_silent_follower_without_a_leader(client: ClientHarness) -> None:
+    client.submit(c.get(b"k"), mode=LOCAL)
+    client.step()
+    client.step(later=PROBE_AFTER)
+    client.reject(SERVERS[1], client.frames()[0][2][0])
+    assert client.frame()[:2] == (SERVERS[1], LOCAL)
+
+
+def test_forwarding_ends_when_the_leader_connects(client: ClientHarness) -> None:
+    client.learn_members()
+    client.step(LinkChanged(peer(SERVERS[2]), False))
+    client.submit(put())
+    client.step()
+    client.reject(SERVERS[0], client.frame()[2][0], MEMBERS[SERVERS[2]])
+    ((_, probe),) = client.sent
+    client.answer(SERVERS[0], msgpack.unpackb(probe.request.frame)[0], OK)
+    ((address, forwarded),) = client.sent
+    assert (address, type(forwarded)) == (SERVERS[0], Forward)
+    client.step(LinkChanged(peer(SERVERS[2]), True))
+    client.answer(SERVERS[0], msgpack.unpackb(forwarded.request.frame)[0], OK)
+    client.submit(put())
+    assert [type(message) for _, message in client.step()] == [ClientRequest]
+
+
 def prove_loss(client: ClientHarness) -> Nanos:
     """Answer the next probe of a client with one server. Return how long it took to be sent."""
     started = client.now
-    while not client.frames() or client.frame()[2][1:] != (READ_PROBE,):
+    while not client.frames() or client.frame()[2][1:] != (c.READ_PROBE,):
         client.step(later=MS)
     client.answer(SERVERS[0], client.frame()[2][0], OK)
     return client.now - started
@@ -599,7 +660,7 @@ def test_large_requests_wait_for_the_window() -> None:
     client.submit(*[c.put(b"k", bytes(core_module.WINDOW_BYTES // 5))] * 6, timeout=60 * SECOND)
     client.step()
     _, _, (number, search) = client.frame()
-    assert search == READ_PROBE
+    assert search == c.READ_PROBE
     client.answer(SERVERS[0], number, OK)
     sent = client.sent
     assert len(sent) == 4

@@ -10,10 +10,17 @@ from engine.errors import RefusedError
 from engine.kv.client.core import NO_LEADER_BACKOFF, ClientCore
 from engine.kv.client.watches import watch_registry
 from engine.kv.client.watches.watch import CREDIT
-from engine.kv.client.watches.watch_registry import CHECK_INTERVAL, RETRY_DELAY, STARTS_MAX
+from engine.kv.client.watches.watch_registry import (
+    CHECK_INTERVAL,
+    CONTROL_AFTER,
+    RETRY_DELAY,
+    STARTS_MAX,
+)
 from engine.kv.messages import (
     WANTS_PROGRESS,
+    GetTime,
     GetWatchStatus,
+    Time,
     Watch,
     WatchEvents,
     WatchProgress,
@@ -22,7 +29,7 @@ from engine.kv.messages import (
 )
 from engine.kv.state.event_history import Compacted
 from engine.replica.client_messages import Rejected
-from engine.sansio import SECOND, LinkChanged, Received, peer
+from engine.sansio import SECOND, LinkChanged, Received, Send, control, peer
 
 SERVERS = ("ipc:///a", "ipc:///b")
 
@@ -400,3 +407,16 @@ def test_report_of_a_forgotten_watch_cancels_it_again() -> None:
     harness = WatchHarness(4)
     harness.report(0, 10, (1, 4), (7, 4), (8, -1))
     assert [(watch.number, watch.credit) for _, watch in harness.subscriptions] == [(7, 0)]
+
+
+def test_watch_stays_at_a_server_that_answers_only_over_the_control_connection() -> None:
+    """Its other messages wait behind a large event."""
+    harness = WatchHarness()
+    harness.advance(CONTROL_AFTER)
+    for _ in range(5):
+        harness.advance(CHECK_INTERVAL - CONTROL_AFTER)
+        assert harness.subscriptions == []
+        harness.now += CONTROL_AFTER
+        harness.core.step(harness.now, [])
+        assert harness.core.ready().sends == (Send(control(SERVERS[0]), GetTime(0)),)
+        harness.receive(SERVERS[0], Time(1, 0, 0))

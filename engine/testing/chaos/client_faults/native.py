@@ -9,7 +9,6 @@ from typing import Any
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kv import commands
-from engine.kv.client.probes import READ_PROBE, WRITE_PROBE
 from engine.kv.messages import (
     EXECUTE,
     WRITE,
@@ -102,7 +101,7 @@ class NativeClient(Client):
                 for number, *rows in _frames(content):
                     # Probes belong to no call. They always pass, so that the client repeats what a
                     # fault has dropped, which shows that it still waits.
-                    calls = [] if rows in ([READ_PROBE], [WRITE_PROBE]) else rows
+                    calls = [] if rows in ([commands.READ_PROBE], [commands.WRITE_PROBE]) else rows
                     self._frames[number] = [
                         self._calls.request(row, content.mode, number) for row in calls
                     ]
