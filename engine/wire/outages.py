@@ -10,11 +10,12 @@ from __future__ import annotations
 import errno
 import socket
 import struct
-import sys
+from contextlib import suppress
 from time import monotonic_ns
 
 import zmq
 
+from engine.runtime.system import TCP_INFO
 from engine.sansio import SECOND, Nanos
 
 CHECK_INTERVAL: Nanos = SECOND // 5
@@ -24,7 +25,7 @@ acknowledged for this long. The kernel adapts its timeout to the link, so a slow
 """
 TRIAL_PAUSE: Nanos = SECOND
 """Pause after a trial that the host has answered. ZeroMQ's own attempts then get answers too."""
-_TCP_INFO = struct.Struct("=2xBB20xI28xI84xI")
+_FIELDS = struct.Struct("=2xBB20xI28xI84xI")
 """Fields of Linux's `tcp_info`: `retransmits`, `probes`, `unacked`, `last_ack_recv` and
 `notsent_bytes`. Probes take the place of retransmissions while there is no route."""
 
@@ -32,22 +33,16 @@ _TCP_INFO = struct.Struct("=2xBB20xI28xI84xI")
 def send_state(descriptor: int) -> tuple[bool, bool]:
     """Return whether a TCP connection has unacknowledged data, and whether it is stalled. Both are
     False except on Linux, and for a descriptor that ZeroMQ has closed meanwhile."""
-    if sys.platform != "linux":
-        return False, False
-    try:
-        view = socket.socket(
-            socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK, 0, descriptor
-        )
-    except OSError:
-        return False, False
-    try:
-        info = view.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-    except OSError:
-        return False, False
-    finally:
-        view.detach()
-    retransmits, probes, unacked, silent_ms, unsent = _TCP_INFO.unpack(
-        info.ljust(_TCP_INFO.size, b"\0")
+    info = b""
+    if TCP_INFO:
+        with suppress(OSError):
+            view = socket.socket(socket.AF_INET, socket.SOCK_STREAM, 0, descriptor)
+            try:
+                info = view.getsockopt(socket.IPPROTO_TCP, TCP_INFO, _FIELDS.size)
+            finally:
+                view.detach()
+    retransmits, probes, unacked, silent_ms, unsent = _FIELDS.unpack(
+        info.ljust(_FIELDS.size, b"\0")
     )
     is_stalled = max(retransmits, probes) >= STALLED_RETRANSMITS and silent_ms >= STALLED_MS
     return unacked + unsent > 0, is_stalled

@@ -17,12 +17,12 @@ from engine.wire.connection import Connection, too_many_connections
 from engine.wire.frames import encode_frame
 from engine.wire.handshake import Welcome
 from engine.wire.monitored_socket import FULL
-from engine.wire.outages import OutageWatch
 
 if TYPE_CHECKING:
     from engine.kernels.zmq_frames import HeartbeatThread
     from engine.wire.curve_client import CurveClient
     from engine.wire.host_names import HostName
+    from engine.wire.outages import OutageWatch
 
 HELLO_RETRY: Nanos = 250_000_000
 """Interval at which the handshake's `Hello` is repeated until the listener accepts it. A hello may
@@ -64,7 +64,9 @@ class ReconnectingDialer(Connection):
         self._name_check_interval = NAME_CHECK_MIN
         self._outages: OutageWatch | None = None
         if address.startswith("tcp://") and self._hello.role in ("replica", "client"):
-            self._outages = OutageWatch()
+            from engine.wire import outages  # only needed with TCP
+
+            self._outages = outages.OutageWatch()
             self._monitored.on_event = self._outages.on_socket_event
         if name := host_name_in(address):
             from engine.wire.host_names import host_name  # only needed with names

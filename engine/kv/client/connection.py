@@ -54,6 +54,7 @@ def import_transport(settings: ConnectionSettings) -> None:
     never connect."""
     if settings.token is not None:
         import_module("hmac")
+        import_module("engine.wire.outages")
         if is_keyring_path(settings.token):
             import_module("engine.wire.curve_client")
     if any(map(host_name_in, settings.endpoints)):
