@@ -7,7 +7,8 @@ are slowed down. The values are random bytes.
 
 * *Bytes ÷ payload*: all that the hosts send, with heartbeats and the headers of Ethernet, IP and
   TCP, divided by the bytes that must cross a link. A written value must cross three times: to the
-  leader, and to each follower. The payload of a snapshot or a backup is the size of its file.
+  leader, and to each follower. The payload of a snapshot, a backup or a moved shard is its
+  stored size. In engine, that includes the history for watches, which has recent values again.
 * *Time ÷ link*: the elapsed time, less one round trip for each hop of each request, divided by the
   time that the links need for the payload. Each page of a scan is a request. The time includes
   TCP's slow start, so small transfers over a fast, long link have high ratios.

@@ -133,7 +133,8 @@ def move(trial: Trial) -> Result:
     """The new group's leader receives the shard, and meanwhile sends it to two followers."""
     store = trial.store
     assert isinstance(store, Engine)
-    size, group = trial.fill(SMALL_VALUE) * SMALL_VALUE, store.other_group()
+    trial.fill(SMALL_VALUE)
+    size, group = store.shard_bytes(), store.other_group()
     trial.slow_down()
     command = Command(store, "shards", "move", 0, group, "--wait")
     trial.begin_at_first_bytes(*store.hosts)

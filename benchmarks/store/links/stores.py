@@ -171,6 +171,11 @@ class Engine(LinkedStore):
     def start_backup(self, client: Client) -> Command:
         return Command(self, "kv", "backup", self.folder / "backup")
 
+    def shard_bytes(self) -> int:
+        """Return the size of a backup, since shard 0 is the only one with data."""
+        self.run("shards", "backup", self.folder / "backup", "--cluster", self.cluster)
+        return (self.folder / "backup").stat().st_size
+
     def other_group(self) -> int:
         """Return the number of the group that does not own shard 0."""
         answer = json.loads(self.run("shards", "query", "--json", "--cluster", self.cluster))
