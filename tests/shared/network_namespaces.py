@@ -123,12 +123,25 @@ class Hosts:
         """Connect a host to the switch, or disconnect it."""
         ip("-n", self.namespace(0), "link", "set", f"p{host}", "up" if connected else "down")
 
-    def start(self, host: int, command: Sequence[object], name: str) -> subprocess.Popen[bytes]:
+    def limit(self, megabits: int) -> None:
+        """Limit each direction of each host's cable to so many Mbit/s."""
+        bucket = "root", "tbf", "rate", f"{megabits}mbit", "burst", "64kb", "latency", "50ms"
+        for host in range(1, self.count + 1):
+            for owner, device in ((0, f"p{host}"), (host, "eth0")):
+                ran = self.run(owner, "tc", "qdisc", "add", "dev", device, *bucket)
+                assert ran.code == 0, ran
+
+    def received_bytes(self, host: int) -> int:
+        return int(self.run(host, "cat", "/sys/class/net/eth0/statistics/rx_bytes").out)
+
+    def start(
+        self, host: int, command: Sequence[object], name: str, **how: Any
+    ) -> subprocess.Popen[bytes]:
         """Start a process on a host; its output goes to `folder/name.out`."""
         with open(self.folder / f"{name}.out", "ab") as out:
             process = subprocess.Popen(
                 [*self.entering(host), *map(str, command)],
-                stdin=subprocess.DEVNULL, stdout=out, stderr=out,
+                stdin=subprocess.DEVNULL, stdout=out, stderr=out, **how,
             )  # fmt: skip
         self.processes.append(process)
         return process
