@@ -176,9 +176,10 @@ def test_packages_of_mapreduce_import_only_those_before_them() -> None:
 
 TESTING_PARTS = {
     "simulator": set(),
-    "simulations": {"simulator"},
+    "retry_timers": {"simulator"},
+    "simulations": {"simulator", "retry_timers"},
     "model_checker": {"simulator", "simulations"},
-    "chaos": {"simulator"},
+    "chaos": {"simulator", "retry_timers"},
     "fault_report": set(),
     "crash": {"chaos", "fault_report"},
     "kill_tests": {"chaos", "crash", "fault_report"},

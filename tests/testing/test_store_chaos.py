@@ -51,6 +51,8 @@ UNSAFE = {
     # A flipped bit may change any key, value or configuration, or end a replica.
     "skip-crc": (("flip-log:minority", 0.1), Violation),
     "reuse-log": (("full-disk-restart:all", 0.1), Violation),
+    "chunk-timer": (("slow-links:peers", 0.1), Violation),
+    "request-timer": (("slow-links:clients", 0.1), Violation),
     "partial-moves": (("move:quiet", 1.0), WrongData),
     "no-identity": (("missing-group:other", 0.5), WrongData),  # an empty shard is served
 }
@@ -229,6 +231,31 @@ def test_loss_of_entries_at_a_start_on_a_full_disk_is_found(
     found = chaos.shared.violations
     has_lost_logs = any(EMPTY_REPLICA in str(one) for one in found)
     assert has_lost_logs or any(isinstance(one, WrongData) for one in found), found
+
+
+@pytest.mark.usefixtures("no_deadlines")
+@pytest.mark.parametrize(
+    "sharded", [False, pytest.param(True, marks=in_soak)], ids=["plain", "sharded"]
+)
+def test_large_data_crosses_slow_links_once(sharded: bool, tmp_path: Path) -> None:
+    faults = [("slow-links:clients", 0.2), ("slow-links:peers", 0.2)]
+    faults += [("move:quiet", 0.1)] if sharded else []
+    report = attack(tmp_path / "run", faults, 1, replicas=3, factor=PATIENCE).report()
+    assert report["verdict"] == "ok", report["violations"] + report["undecided"]
+    assert report["accidents"]["slow-links"] == 2
+
+
+@pytest.mark.usefixtures("no_deadlines")
+@pytest.mark.parametrize(
+    ("switch", "subject"), [("chunk-timer", "a snapshot"), ("request-timer", "a (put|get)")]
+)
+def test_timer_that_repeats_large_messages_is_found(
+    switch: str, subject: str, tmp_path: Path
+) -> None:
+    faults = [UNSAFE[switch][0]] * FAULTS_MAX
+    chaos = attack(tmp_path / "run", faults, 1, switch, replicas=3, factor=PATIENCE)
+    assert chaos.verdict == "failed", "nothing was noticed"
+    assert re.search(f"bytes were sent for {subject}", chaos.report()["violations"][0])
 
 
 @pytest.mark.parametrize("target", ["all", "one"])

@@ -70,6 +70,11 @@ FAULT_KINDS: dict[str, FaultKind] = {
     ),
     "one-way": FaultKind("messages pass in only one direction", ("leader", "one"), partitions=True),
     "delay": FaultKind("all messages are delayed by 10 to 100 ms", ("leader", "all")),
+    "slow-links": FaultKind(
+        "links carry 2 Mbit/s, and large data must not be sent again and again",
+        ("clients", "peers"),
+        store_only=True,
+    ),
     "resets": FaultKind("connections are reset repeatedly", ("peers", "clients", "all")),
     "weather": FaultKind("a tenth of all messages is lost, some are duplicated, all are delayed"),
     "slow-sync": FaultKind("syncs take 50 to 400 ms longer", ("leader", "one", "all")),

@@ -12,6 +12,7 @@ from __future__ import annotations
 import struct
 import sys
 from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 from engine.errors import UsageError
@@ -31,6 +32,8 @@ class Mutant(Record):
     description: str
     fault: str
     apply: Callable[[], None]
+    patch_clients: Callable[[], AbstractContextManager[None]] = nullcontext
+    """Disables the mechanism in the process of the run's clients, during a block."""
 
 
 def main() -> None:
@@ -144,6 +147,20 @@ def _reuse_log() -> None:
     apply_mutation(WriteAheadLog, "open", open_with_empty_end)
 
 
+def _chunk_timer() -> None:
+    from engine.testing import retry_timers
+
+    for patch in retry_timers.MUTANTS["chunk_timer"]:
+        apply_mutation(patch.owner, patch.name, patch.wrap(vars(patch.owner)[patch.name]))
+
+
+def _request_timer() -> AbstractContextManager[None]:
+    from engine.testing import retry_timers
+    from engine.testing.simulator.mutation import apply_patches
+
+    return apply_patches(retry_timers.MUTANTS["request_timer"])
+
+
 # --- checksums -----------------------------------------------------------------------------------
 
 
@@ -223,6 +240,13 @@ MUTANTS = {
         "a start on a full disk overwrites the log's last segment",
         "full-disk-restart:all",
         _reuse_log,
+    ),
+    "chunk-timer": Mutant("a timer repeats snapshot chunks", "slow-links:peers", _chunk_timer),
+    "request-timer": Mutant(
+        "a timer repeats requests",
+        "slow-links:clients",
+        lambda: None,
+        _request_timer,
     ),
     "partial-moves": Mutant("a moved shard lacks its last write", "move:quiet", _partial_moves),
     "no-identity": Mutant(

@@ -27,6 +27,7 @@ from engine.testing.chaos.fault_plan import FAULT_KINDS, Fault
 from engine.testing.chaos.replica_group import POLL_SECONDS, ReplicaGroup
 from engine.testing.chaos.shard_faults import ShardFaults
 from engine.testing.chaos.sharded_store import ShardedStore
+from engine.testing.chaos.transfers import BANDWIDTH, Transfers
 from engine.testing.simulator.message_faults import LABRPC_UNRELIABLE, NO_FAULTS
 from engine.waiting import Deadline, pause, wait_until
 
@@ -86,6 +87,9 @@ class Nemesis:
         self.check_full_disks, self._has_missed = check_full_disks, False
         self.current_fault: Fault | None = None
         """The fault that is active now."""
+        self.pauses_clients = False
+        """True while clients should begin no operation, because bytes are being counted."""
+        self.paused_seconds = 0.0
         self.duplication_count = 0
         self.duplicates_messages = False
         """True while messages are duplicated; `duplication_count` is the number of such periods so
@@ -148,6 +152,7 @@ class Nemesis:
         group.proxy.accept()
         group.proxy.heal()
         group.proxy.delay("*", "*", "both", 0)
+        group.proxy.limit("*", "*", 0)
         group.proxy.set_message_faults("*", "*", NO_FAULTS)
         self.duplicates_messages = False
         for power in group.powers.values():
@@ -325,6 +330,20 @@ class Nemesis:
         name = "*" if target == "all" else self.leader()
         self.group.proxy.delay(name, "*", "both", seconds)
         self.group.proxy.delay("*", name, "both", seconds)
+
+    def slow_links(self, target: str) -> None:
+        """Measure transfers while the other clients wait, and then limit all links."""
+        self.pauses_clients, began_at = True, monotonic()
+        try:
+            with Transfers(self.group, self.members, self.sharded_store, self.notes) as transfers:
+                if target == "clients":
+                    transfers.check_requests()
+                else:
+                    transfers.check_replication(self.rng, self.partition)
+        finally:
+            self.pauses_clients = False
+            self.paused_seconds += monotonic() - began_at
+        self.group.proxy.limit("*", "*", BANDWIDTH)
 
     def resets(self, target: str) -> Callable[[], None]:
         """Reset the target's connections, and return a function that resets them again."""

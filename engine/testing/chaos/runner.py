@@ -43,6 +43,7 @@ from engine.testing.chaos.invariants import (
     WatchChecker,
     WrongData,
 )
+from engine.testing.chaos.mutants import MUTANTS
 from engine.testing.chaos.nemesis import Nemesis
 from engine.testing.chaos.power_loss.controller import check_folder
 from engine.testing.chaos.replica_group import PROGRAM, ReplicaGroup
@@ -149,6 +150,7 @@ class ChaosRun:
         program_arguments = (config.unsafe, "--i-am-testing") if config.unsafe else ()
         sizes = "--segment-bytes", str(SEGMENT_BYTES), "--snapshot-bytes", str(SNAPSHOT_BYTES)
         with (
+            MUTANTS[config.unsafe].patch_clients() if config.unsafe else nullcontext(),
             ReplicaGroup(
                 self.folder / "replicas",
                 config.replicas,
@@ -482,7 +484,7 @@ class ChaosRun:
         """
         partitions = [fault for fault in self.injected_faults if fault.name in PARTITION_FAULTS]
         partitioned = sum(fault.seconds for fault in partitions) >= PARTITION_SECONDS_MIN
-        seconds = self.fault_seconds / self.config.factor
+        seconds = (self.fault_seconds - self.nemesis.paused_seconds) / self.config.factor
         if not self.config.seconds:
             seconds = min(seconds, sum(fault.seconds for fault in self.injected_faults))
         shortfalls = MinimumTraffic(seconds, self.config.fault_kind_count).shortfall(

@@ -285,6 +285,9 @@ class WorkloadClient(StoreThread):
     def _run(self, store: Store) -> None:
         shared, rng = self.shared, self._rng
         while not shared.stop_event.is_set():
+            if shared.nemesis.pauses_clients:
+                shared.stop_event.wait(POLL_SECONDS)
+                continue
             key_set = shared.begin_operation(self.client_group, rng)
             try:
                 self._execute(store, key_set, self._choose(key_set))

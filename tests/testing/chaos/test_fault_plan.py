@@ -67,7 +67,7 @@ def test_every_fault_kind_has_an_action() -> None:
     assert ACTIONS.keys() == FAULT_KINDS.keys()
     assert set(fault_kinds_for("kv", sharded=True)) == FAULT_KINDS.keys() - {NO_FAULT}
     assert set(fault_kinds_for("kv")) == FAULT_KINDS.keys() - {NO_FAULT, *SHARD_FAULTS}
-    store_only = {"snapshot", "lost-disk"}
+    store_only = {"snapshot", "lost-disk", "slow-links"}
     assert set(fault_kinds_for("raft")) == set(fault_kinds_for("kv")) - store_only
 
 

@@ -19,7 +19,7 @@ from engine.testing.chaos.sharded_store import SHARDS
 
 FAULTS = ci_or_full(2000, 30_000)
 REAL = {"slow-sync", "failing-sync", "full-disk", "descriptors"}
-REAL |= {"full-disk-logs", "full-disk-restart"}
+REAL |= {"full-disk-logs", "full-disk-restart", "slow-links"}
 """Faults that need real disks and processes."""
 
 

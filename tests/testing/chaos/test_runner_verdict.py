@@ -24,6 +24,7 @@ def run(tmp_path: Path) -> ChaosRun:
     """Return a run after its faults, whose clients did nothing."""
     chaos_run = ChaosRun(RunConfig(str(tmp_path / "run"), 0, 1, 5, [], 1), print)
     nemesis: Any = SimpleNamespace(injected=Counter(kill=1), missed=Counter(), partitioned=False)
+    nemesis.paused_seconds = 0.0
     chaos_run.injected_faults, chaos_run.fault_seconds = [Fault("kill:all", 5, 1)], 5.0
     chaos_run.nemesis, chaos_run.shared = nemesis, SharedState(1, Event(), nemesis)
     return chaos_run
