@@ -178,8 +178,7 @@ class AsyncStore:
     def pages(
         self, start: Text = b"", end: Text = b"", **options: Unpack[RangeOptions]
     ) -> AsyncGenerator[Page]:
-        """Yield the keys from `start` to before `end` as `Page` objects, one for each request: see
-        `Store.pages`."""
+        """Yield the keys from `start` to before `end` as `Page` objects: see `Store.pages`."""
         return _read_pages(self, RangeScan(start, end, **options))
 
     def range(
@@ -363,8 +362,8 @@ async def _read_pages(store: AsyncStore, scan: RangeScan) -> AsyncGenerator[Page
         yield first
         return
     process = process_identity()
-    await _run_steps(store, scan.open(first))
     del first
+    await _run_steps(store, scan.open())
     try:
         while not scan.done:
             yield await _run_steps(store, scan.next_page())

@@ -39,7 +39,7 @@ class KeyExport:
     def chunks(self, formatter: Formatter = format_records) -> Generator[bytes]:
         """Yield the export in chunks of bytes: all keys in order, as `formatter` encodes their
         records. Raises Compacted."""
-        with open_scan(self._store, self._scan, None, with_members=True):
+        with open_scan(self._store, self._scan, with_members=True):
             while not self._scan.done:
                 self.revision, found, *_ = self._store.run_steps(self._scan.next_page())
                 has_containers = any(row.kind != "string" for row in found)

@@ -4,14 +4,31 @@
 from __future__ import annotations
 
 import os
+from bisect import bisect_left
+from itertools import chain
+from operator import itemgetter
 from typing import TypedDict
 
 from engine.arguments import as_integer
 from engine.kv import commands
 from engine.kv.client import operations
-from engine.kv.client.operations import CheckedRequest, Page, PreparedRequest, Text, as_bytes
+from engine.kv.client.operations import (
+    CheckedRequest,
+    KeyValue,
+    Page,
+    PreparedRequest,
+    Text,
+    as_bytes,
+)
 from engine.kv.client.reads import Attempt, Steps, as_range_end
 from engine.kv.client.response_errors import unwrap
+from engine.kv.client.shard_operations import (
+    ROWS_MIN,
+    MergedAnswer,
+    routing_keys,
+    shard_count_of,
+    unpack_revisions,
+)
 from engine.kv.commands import Answer
 from engine.kv.messages import LOCAL, READ, WRITE
 from engine.kv.state.event_history import Compacted
@@ -22,6 +39,8 @@ SHORT_SECONDS = 1.0
 """Longest wait for a request that closes a scan, and for a log entry of a local scan, which must
 work without a leader."""
 EMPTY_RANGE = b"\0", b"\0"  # an end of b"" would be no end
+
+type Bounds = tuple[bytes, bytes]
 
 
 def state_lost(revision: int) -> Compacted:
@@ -101,14 +120,49 @@ def _decode_hold(answer: Answer, attempts: int) -> Page:
     return Page(revision, (), False, total)
 
 
-def _read_answer(request: PreparedRequest) -> Steps[Answer]:
-    """Send a read of a scan's revision, and return its raw answer. If a local read finds that its
+def _read_answers(requests: list[PreparedRequest]) -> Steps[list[Answer]]:
+    """Send reads of a scan's revision, and return their raw answers. If a local read finds that its
     replica lacks the revision, ask the leader."""
-    request = request._replace(decode=lambda answer, _: answer)
-    answers: list[Answer] = yield [request]
-    if request.mode == LOCAL and answers[0][0] in (commands.FUTURE, commands.COMPACTED):
-        answers = yield [CheckedRequest(READ, *request[1:])]
-    return answers[0]
+    requests = [request._replace(decode=lambda answer, _: answer) for request in requests]
+    answers: list[Answer] = yield requests
+    for position, request in enumerate(requests):
+        if request.mode == LOCAL and answers[position][0] in (commands.FUTURE, commands.COMPACTED):
+            (answers[position],) = yield [CheckedRequest(READ, *request[1:])]
+    return answers
+
+
+def _after(bounds: Bounds, key: bytes, reverse: bool) -> Bounds:
+    """Return the part of a range that follows a key, in the direction of reading."""
+    start, end = bounds
+    if not reverse:
+        return max(start, commands.next_key(key)), end
+    return (start, min(end or key, key)) if key else EMPTY_RANGE
+
+
+class _Part:
+    """Progress of a scan in one shard, or in all of a plain store. `key` selects the shard."""
+
+    def __init__(self, key: bytes | None, bounds: Bounds) -> None:
+        self.key, self.unfetched = key, bounds
+        self.seen = 0
+        """Revision of the shard when the scan was last opened or advanced."""
+        self.rows: list[KeyValue] = []
+        """Keys that were fetched, and wait for those of other shards."""
+        self.left: int | None = None
+        """Number of keys that are not fetched yet, once it is known."""
+        self._page_rows = 0
+
+    @property
+    def needs_page(self) -> bool:
+        """Return whether to fetch a page. Doing it before `rows` is empty lets the shards fetch
+        theirs together."""
+        return self.left != 0 and 2 * len(self.rows) <= self._page_rows
+
+    def add(self, page: Page, reverse: bool) -> None:
+        self.rows += page.found
+        self.left, self._page_rows = page.total - len(page.found), len(page.found)
+        if page.found:
+            self.unfetched = _after(self.unfetched, page.found[-1].key, reverse)
 
 
 class RangeScan:
@@ -116,7 +170,7 @@ class RangeScan:
 
     The caller runs `first_request`, and passes its result to `is_complete`. If that is False, it
     runs `open`, then `next_page` until `done`, and `close` in any case. So a range that fits into
-    one page takes a single read.
+    one page takes a single read. Each shard is read at its own pace, so no key is fetched twice.
     """
 
     def __init__(
@@ -131,72 +185,117 @@ class RangeScan:
         after: Text | None = None,
         revision: int | None = None,
     ) -> None:
-        self._start, self._end = as_bytes(start), as_range_end(end)
-        self._limit, self._local = as_integer(limit, "limit"), local
-        self.revision = None if revision is None else commands.as_revision(revision)
+        self._unread = as_bytes(start), as_range_end(end)
+        self._limit, self._local, self._reverse = as_integer(limit, "limit"), local, bool(reverse)
+        self._revision = None if revision is None else commands.as_revision(revision)
         self._flags = (commands.REVERSE if reverse else 0) | (
             commands.KEYS_ONLY if keys_only else 0
         )
+        self._first: Answer | None = None
         self.done = False
         if after is not None:
-            self._continue_after(as_bytes(after))
+            self._unread = _after(self._unread, as_bytes(after), self._reverse)
 
     def first_request(self) -> PreparedRequest:
-        return self._request(self._flags)
+        request = self._request(self._unread, self._limit, self._flags)
 
-    def is_complete(self, first: Page) -> bool:
+        def decode(answer: Answer, attempts: int) -> object:
+            self._first = answer
+            return request.decode(answer, attempts)
+
+        return CheckedRequest(request.mode, request.command, False, decode, None)
+
+    def is_complete(self, page: Page) -> bool:
         """Return whether no page follows this one."""
-        return not first.more or len(first.found) == self._limit
+        return not page.more or len(page.found) == self._limit
 
-    def open(self, first: Page | None, *, with_members: bool = False) -> Steps[None]:
-        """Make the store keep its state. `first` is the result of `first_request`, if it was run.
-        With `with_members`, the containers and expiries of the latest page can be read too."""
+    def open(self, *, with_members: bool = False) -> Steps[None]:
+        """Make the store keep its state. With `with_members`, which needs no `first_request`, the
+        containers and expiries of the latest page can be read too."""
         self._hold, self._with_members = Hold(local=self._local), with_members
-        self._unused = first
-        if first is not None and self.revision is not None:
-            flags = self.first_request().command[4] & ~self._flags
-            yield from self._hold.open(self._start, self._end, flags)
-            self._total = first.total
-            return
+        first, self._first = self._first, None
         flags = commands.WITH_MEMBERS if with_members else 0
-        held = yield from self._hold.open(self._start, self._end, flags)
-        self.revision, self._total = held.revision, held.total
-        if first is not None and (first.revision, first.total) != (held.revision, held.total):
-            self._unused = None
+        request = self._request(self._unread, 0, flags)
+        held = yield from self._hold.open(*self._unread, request.command[4])
+        self._total = held.total
+        if self._revision is None:
+            self._revision = held.revision
+            if first is not None and (first[1], first[3]) != (held.revision, held.total):
+                first = None  # the store has changed since
+        elif first is not None:
+            self._total = first[3]
+        count = shard_count_of(self._revision)
+        keys = routing_keys(count) if count > 1 else [None]
+        self._parts = [_Part(key, self._unread) for key in keys]
+        self._note_revisions()
+        if first is not None:
+            answers = first.parts if isinstance(first, MergedAnswer) and count > 1 else [first]
+            for part, answer in zip(self._parts, answers, strict=True):
+                part.add(request.decode(answer, 1), self._reverse)
 
     def next_page(self) -> Steps[Page]:
         """Read the next page. Raises Compacted."""
-        page, self._unused, current = self._unused, None, self._hold.revision
-        if page is None:
-            request = self._request(self._flags | commands.IN_SCAN)
-            answer = yield from _read_answer(request)
-            if answer[0] == commands.COMPACTED:
-                raise state_lost(answer[2])
-            page, current = request.decode(answer, 1), answer[1]
-            if page.total != self._total:  # the event history still shows keys that had expired
-                raise state_lost(current)
-        self.done, unread = self.is_complete(page), (self._start, self._end)
+        has_changed = yield from self._fetch([part for part in self._parts if part.needs_page])
+        assert self._revision is not None
+        total = sum([len(part.rows) + (part.left or 0) for part in self._parts])
+        if total != self._total:  # the event history still shows keys that had expired
+            raise state_lost(self._hold.revision)
+        rows = self._take_rows()
+        page, unread = Page(self._revision, tuple(rows), len(rows) < total, total), self._unread
+        self.done = self.is_complete(page)
         if not self.done:
-            self._total -= len(page.found)
+            self._total -= len(rows)
             if self._limit:
-                self._limit -= len(page.found)
-            self._continue_after(page.found[-1].key)
-            if current != self._hold.revision:
-                needed = unread if self._with_members else (self._start, self._end)
-                yield from self._hold.advance(*needed)
+                self._limit -= len(rows)
+            self._unread = _after(unread, rows[-1].key, self._reverse)
+            if has_changed:
+                yield from self._hold.advance(*(unread if self._with_members else self._unread))
+                self._note_revisions()
         return page
 
     def close(self) -> Steps[None]:
         return self._hold.close()
 
-    def _request(self, flags: int) -> PreparedRequest:
-        bounds = self._start, self._end, self._limit, flags
-        return operations.page(*bounds, local=self._local, revision=self.revision)
+    def _fetch(self, parts: list[_Part]) -> Steps[bool]:
+        """Fetch a page of each part, and return whether one of their shards has changed."""
+        if not parts:
+            return False
+        limit = max(ROWS_MIN, commands.ROWS_MAX // len(self._parts))
+        limit, flags = min(limit, self._limit or limit), self._flags | commands.IN_SCAN
+        requests = [
+            operations.in_shard_of(part.key, self._request(part.unfetched, limit, flags))
+            for part in parts
+        ]
+        answers = yield from _read_answers(requests)
+        for part, request, answer in zip(parts, requests, answers, strict=True):
+            if answer[0] == commands.COMPACTED:
+                raise state_lost(self._hold.revision if part.key else answer[2])
+            part.add(request.decode(answer, 1), self._reverse)
+        return any(answer[1] != part.seen for part, answer in zip(parts, answers, strict=True))
 
-    def _continue_after(self, key: bytes) -> None:
-        if not self._flags & commands.REVERSE:
-            self._start = max(self._start, commands.next_key(key))
-        elif key:
-            self._end = min(self._end or key, key)
-        else:
-            self._start, self._end = EMPTY_RANGE
+    def _take_rows(self) -> list[KeyValue]:
+        """Remove and return the fetched keys that no unfetched key can precede, in order."""
+        reverse, parts = self._reverse, self._parts
+
+        def count_until(rows: list[KeyValue], last: bytes) -> int:
+            return bisect_left(
+                rows, True, key=lambda row: row.key < last if reverse else row.key > last
+            )
+
+        rows = sorted(chain(*[part.rows for part in parts]), key=itemgetter(0), reverse=reverse)
+        if ends := [part.rows[-1].key for part in parts if part.left]:
+            del rows[count_until(rows, max(ends) if reverse else min(ends)) :]
+        del rows[min(self._limit or commands.ROWS_MAX, commands.ROWS_MAX) :]
+        for part in parts if rows else ():
+            del part.rows[: count_until(part.rows, rows[-1].key)]
+        return rows
+
+    def _note_revisions(self) -> None:
+        """Give each part the revision at which the scan was last opened or advanced."""
+        revision, count = self._hold.revision, len(self._parts)
+        revisions = unpack_revisions(revision, count) if count > 1 else [revision]
+        for part, seen in zip(self._parts, revisions, strict=True):
+            part.seen = seen
+
+    def _request(self, bounds: Bounds, limit: int, flags: int) -> PreparedRequest:
+        return operations.page(*bounds, limit, flags, local=self._local, revision=self._revision)

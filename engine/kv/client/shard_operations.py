@@ -8,8 +8,11 @@ compaction like any other revision.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Mapping, Sequence
+from functools import cache
 from random import Random
+from typing import Any
 
 from engine.errors import OutcomeUnknown, UsageError
 from engine.kernels.request_frames import slot_of
@@ -63,11 +66,14 @@ def unpack_revisions(packed: int, shard_count: int) -> list[int]:
     return revisions
 
 
+def shard_count_of(revision: int) -> int:
+    """Return the number of shards whose revisions are in `revision`; 1 for a plain revision."""
+    return 1 if revision <= commands.INTEGER_MAX else revision >> 8 & 0x7FFF
+
+
 def revision_of_key(revision: int, key: bytes) -> int:
     """Return the revision of a key's shard, given that of a whole store, plain or sharded."""
-    if revision <= commands.INTEGER_MAX:
-        return revision
-    shard_count = revision >> 8 & 0x7FFF
+    shard_count = shard_count_of(revision)
     return unpack_revisions(revision, shard_count)[shard_of(key, shard_count)]
 
 
@@ -136,6 +142,23 @@ def _find_txn_shard(command: Command, shard_count: int) -> int:
 # --- commands for all shards ----------------------------------------------------------------------
 
 
+class MergedAnswer(tuple[Any, ...]):
+    """Successful answer to a command for all shards; `parts` has the answer of each shard."""
+
+    parts: Sequence[Answer]
+
+
+@cache
+def routing_keys(shard_count: int) -> list[bytes]:
+    """Return a key of each shard, by which a request can be sent to that shard alone."""
+    keys: dict[int, bytes] = {}
+    candidates = (b"%d" % number for number in itertools.count())
+    while len(keys) < shard_count:
+        key = next(candidates)
+        keys.setdefault(shard_of(key, shard_count), key)
+    return [keys[shard] for shard in range(shard_count)]
+
+
 def divide(command: Command, shard_count: int, rng: Random) -> list[Command]:
     """Split a command that concerns all shards into one command for each shard. Raises
     UsageError."""
@@ -169,7 +192,9 @@ def merge(command: Command, answers: Sequence[Answer]) -> Answer:
         return others[0] if others else _merge_unavailable(command, answers)
     revision = pack_revisions([answer[1] for answer in answers])
     rest = MERGES[op](command, answers) if op in MERGES else answers[0][2:]
-    return commands.OK, revision, *rest
+    merged = MergedAnswer((commands.OK, revision, *rest))
+    merged.parts = answers
+    return merged
 
 
 def _merge_unavailable(command: Command, answers: Sequence[Answer]) -> Answer:

@@ -270,9 +270,8 @@ class Store(Closeable):
     def pages(
         self, start: Text = b"", end: Text = b"", **options: Unpack[RangeOptions]
     ) -> Generator[Page]:
-        """Yield the keys from `start` to before `end` as `Page` objects, one for each request, and
-        at least one. The options are those of `range`. `more` is set on the last page if `limit`
-        has left keys out.
+        """Yield the keys from `start` to before `end` as `Page` objects, at least one. The options
+        are those of `range`. `more` is set on the last page if `limit` has left keys out.
 
         All pages have the same `revision`. A watch that starts after it reports exactly the later
         changes.
@@ -492,20 +491,18 @@ def _read_pages(store: Store, scan: RangeScan) -> Generator[Page]:
     if scan.is_complete(first):
         yield first
         return
-    with open_scan(store, scan, first):
-        del first
+    del first
+    with open_scan(store, scan):
         while not scan.done:
             yield store.run_steps(scan.next_page())
 
 
 @contextmanager
-def open_scan(
-    store: Store, scan: RangeScan, first: Page | None, *, with_members: bool = False
-) -> Iterator[None]:
+def open_scan(store: Store, scan: RangeScan, *, with_members: bool = False) -> Iterator[None]:
     """Keep a scan open in the store during the block: see `RangeScan.open`. A forked child leaves
     it open for its parent."""
     process = process_identity()
-    store.run_steps(scan.open(first, with_members=with_members))
+    store.run_steps(scan.open(with_members=with_members))
     try:
         yield
     finally:

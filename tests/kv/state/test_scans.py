@@ -17,12 +17,16 @@ from engine.kv.client import Compacted, Store
 from engine.kv.client.key_export import KeyExport
 from engine.kv.client.key_records import KeyRecord
 from engine.kv.client.operations import PreparedRequest
+from engine.kv.client.shard_operations import divide, find_shard, merge
 from engine.kv.containers import HASH, LIST
 from engine.kv.format_level import CURRENT_LEVEL, EXPIRY_LEVEL, encode_level
 from engine.kv.messages import WRITE
+from engine.kv.sharding import shard_of
 from engine.kv.state import scans, snapshot_codec
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import SECOND
+from engine.shards.group.group_state import split_store
+from engine.shards.group.log_commands import EnableSharding
 
 KEYS = [b"", *[b"%02d" % number for number in range(40)]]
 
@@ -242,6 +246,64 @@ def test_members_of_a_container_that_changes_at_each_read(kind: int) -> None:
     found = list(map(int, store.members("q")))
     assert found == list(range(found[0], found[0] + 25))
     assert not store.state.scans.open
+
+
+# --- shards ---------------------------------------------------------------------------------------
+
+
+class Shards(Machine):
+    """Client of a store that `split` divides into shards. It counts the rows that it receives."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.shards: list[KvStateMachine] = []
+        self.rows = 0
+
+    def split(self) -> None:
+        group = split_store(self.state, EnableSharding(0, 1, 4, (), True))
+        assert group is not None
+        self.shards = [served.machine for served in group.serving.values()]
+
+    def run(self, plan: PreparedRequest, timeout: float | None = None) -> Any:
+        if not self.shards:
+            return super().run(plan)
+        command, count = plan.command, len(self.shards)
+        shard = find_shard(command, count) if plan.key is None else shard_of(plan.key, count)
+        is_range = command[0] in (c.RANGE, c.SCAN)
+        parts = divide(command, count, random.Random()) if is_range else [command] * count
+        answers = [
+            (apply if plan.mode == WRITE else read)(self.shards[one], parts[one])[0]
+            for one in (range(count) if shard is None else [shard])
+        ]
+        self.rows += sum([len(answer[4]) for answer in answers if is_range])
+        return plan.decode(merge(command, answers) if shard is None else answers[0], 1)
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("limit", [0, 17])
+@pytest.mark.parametrize("page_bytes", [1, 1 << 20])
+@pytest.mark.parametrize("splits_first", [False, True])
+def test_sharded_scan_has_each_key_once_and_fetches_it_once(
+    monkeypatch: pytest.MonkeyPatch, reverse: bool, limit: int, page_bytes: int, splits_first: bool
+) -> None:
+    monkeypatch.setattr(c, "READ_BYTES_MAX", page_bytes)
+    store = Shards()
+    for key in KEYS:
+        store.put(key, "old")
+    if splits_first:
+        store.split()
+    found = []
+    for page in store.pages(reverse=reverse, limit=limit):
+        assert (page.total, 0 < len(page.found) <= 5) == (len(KEYS) - len(found), True)
+        found += [(row.key, row.value) for row in page.found]
+        for key in KEYS[len(found) :: 3]:
+            store.delete(key)
+            store.put(key + b"+", "new")
+        if not store.shards:
+            store.split()
+    assert found == [(key, b"old") for key in sorted(KEYS, reverse=reverse)][: limit or None]
+    assert store.rows <= len(KEYS) or not splits_first
+    assert not any(shard.scans.open for shard in store.shards)
 
 
 # --- limits ---------------------------------------------------------------------------------------
