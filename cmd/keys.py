@@ -154,6 +154,25 @@ def user(argv: list[str]) -> int:
     return keys_user.main(argv)
 
 
+def forget(argv: list[str]) -> int:
+    """let a store forget its Redis users and TLS files"""
+    description = (
+        "Let a stopped store forget the users and TLS files of its Redis port, so that its next "
+        "start uses only the flags that it is given. No user or certificate is deleted."
+    )
+    parser = KEYS.parser("forget", description)
+    parser.positional("folder", "STORE", "the folder that `up` or `serve` gets as --dir")
+    flags = _parse(parser, argv)
+    from engine.kv.redis_access import forget_access
+    from engine_cmd.kv.redis_flags import store_folder
+
+    folder = store_folder(flags.folder)
+    if not forget_access(folder):
+        raise NotFoundError(f"{flags.folder} remembers no Redis users or TLS files.")
+    print_result(flags, {"dir": folder})
+    return 0
+
+
 def _parse(parser: Parser, argv: list[str]) -> Namespace:
     parser.flag("--json", "print one JSON object, also for errors")
     return parser.parse_args(argv)
@@ -208,5 +227,5 @@ def _to_json(entry: Allowed) -> dict[str, object]:
     return {**entry._asdict(), "at": list(entry.at)}
 
 
-KEYS = CommandGroup("keys", EXAMPLES, (new, allow, revoke, list_, user))
+KEYS = CommandGroup("keys", EXAMPLES, (new, allow, revoke, list_, user, forget))
 main = KEYS.main

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from argparse import SUPPRESS, Namespace
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -14,6 +14,7 @@ from engine_cmd.flags import Parser, keys_flag
 
 if TYPE_CHECKING:
     from engine.kv.cluster_config import ReplicaInfo
+    from engine.kv.redis_access import RedisAccess
     from engine.redis.net.tls import Certificate
     from engine.redis.users import UserList
     from engine.replica.replica_process import Gateway
@@ -45,7 +46,8 @@ def flags_of_group(flags: Namespace, group: int) -> list[str]:
         return []
     offset, owner = (group - 1) * GROUP_PORTS, f"group {group}"
     address = _format_address(listener.host, _shift_port(listener.port, offset, owner))
-    found = ["--redis", address, *_announce_flags(listener, offset, owner), *_shared_flags(flags)]
+    found = ["--redis", address, *_announce_flags(listener, offset, owner)]
+    found += _shared_flags(flags, listener.access)
     # Only the first group may have keys from before the store was sharded.
     return found if group == 1 else [*found, "--redis-await-shards"]
 
@@ -70,12 +72,13 @@ def _announce_flags(listener: RedisListener, offset: int, owner: str) -> list[st
     return ["--redis-announce", address.removesuffix(":0")]
 
 
-def _shared_flags(flags: Namespace) -> list[str]:
-    """Return the Redis flags that are the same for all replicas. Paths are made absolute, since the
-    replicas run in another working directory."""
-    paths = {f"--{name.replace('_', '-')}": getattr(flags, name) for name in TLS_FLAGS}
+def _shared_flags(flags: Namespace, access: RedisAccess) -> list[str]:
+    """Return the Redis flags that are the same for all replicas. They include what the store
+    remembers, which a replica that returns to the previous release would not read. Paths are
+    absolute, since the replicas run in another working directory."""
+    paths = {flag: getattr(access, field) for flag, field in TLS_FLAGS.items()}
     found = []
-    for flag, path in {**paths, "--keys": flags.token}.items():
+    for flag, path in {**paths, "--keys": access.keys or flags.token}.items():
         if path:
             found += [flag, os.path.abspath(path)]
     for name in ("cluster", "await_shards"):
@@ -98,11 +101,19 @@ def serve_flags(parser: Parser) -> None:
     parser.hidden_option("--redis-also")  # ignored; a supervisor of the release before passes it
 
 
-TLS_FLAGS = ("redis_tls", "redis_tls_key", "redis_tls_ca")
+TLS_FLAGS = {
+    "--redis-tls": "certificate",
+    "--redis-tls-key": "certificate_key",
+    "--redis-tls-ca": "ca",
+}
+"""The field of `RedisAccess` that each flag sets."""
 
 
 def _redis_flags(parser: Parser, port: str) -> None:
-    hosts = "HOST defaults to 127.0.0.1; serving other machines needs TLS and users"
+    hosts = (
+        "HOST defaults to 127.0.0.1. Other accounts need users (--keys), and other machines TLS "
+        "too; the store remembers both"
+    )
     parser.option("--redis", "[HOST:]PORT", f"{port}. {hosts}")
     parser.option(
         "--redis-announce",
@@ -136,14 +147,15 @@ class RedisListener(NamedTuple):
     redirects: bool
     awaits_shards: bool
     announce: tuple[str, int] | None
+    access: RedisAccess
 
 
 def parse_redis_listener(flags: Namespace) -> RedisListener | None:
-    """Return the listener that the flags describe, or None without `--redis`. Raises UsageError,
-    NotFoundError or RefusedError, also for files that cannot be read."""
-    tls_flags = [f"--{name.replace('_', '-')}" for name in TLS_FLAGS if getattr(flags, name)]
+    """Return the listener that the flags and the store's folder describe, or None without
+    `--redis`. Raises UsageError, NotFoundError or RefusedError, also for files that cannot be read.
+    """
     if flags.redis is None:
-        misplaced = list(tls_flags)
+        misplaced = list(_tls_flags(flags))
         if flags.redis_cluster:
             misplaced.append("--redis-cluster")
         if flags.redis_announce is not None:
@@ -151,34 +163,89 @@ def parse_redis_listener(flags: Namespace) -> RedisListener | None:
         if misplaced:
             raise UsageError(f"{misplaced[0]} is only valid with --redis.")
         return None
-    if tls_flags and not (flags.redis_tls and flags.redis_tls_key):
-        raise UsageError(
-            "--redis-tls and --redis-tls-key must be given together: a certificate and its key."
-        )
     from engine.redis.net.networking import USERS, is_remote, is_unspecified, parse_announced
-    from engine.redis.users import load_users
+    from engine.redis.users import UserList
+    from engine.runtime.tcp_owners import can_tell_accounts
     from engine.runtime.tcp_ports import parse_address
 
     host, port = parse_address(flags.redis, USERS)
     announce = None if flags.redis_announce is None else parse_announced(flags.redis_announce)
-    users, certificate = load_users(flags.token), None
-    if is_remote(host) and (users is None or not tls_flags):
+    access = _choose_access(flags)
+    users, certificate = UserList(access.keys) if access.keys else None, None
+    if is_remote(host) and (users is None or not access.has_tls):
         raise RefusedError(
             f"Redis clients at {host}, beyond this machine, need TLS and users: "
             "give --redis-tls, --redis-tls-key, and --keys with users (`engine keys user add`)."
+        )
+    if users is None and not can_tell_accounts():
+        raise RefusedError(
+            "This system does not tell the account of a connection, so the Redis port needs a "
+            "user: add one with `engine keys user add`, and give its folder as --keys."
         )
     if flags.redis_cluster and is_unspecified(host) and announce is None:
         raise UsageError(
             f"With --redis-cluster, clients would be sent to {host}: give --redis HOST:PORT "
             "with an address of this machine, or --redis-announce."
         )
-    if tls_flags:
+    if access.has_tls:
         from engine.redis.net.tls import Certificate
 
-        certificate = Certificate(*[getattr(flags, name) for name in TLS_FLAGS])
-    return RedisListener(
-        host, port, certificate, users, flags.redis_cluster, flags.redis_await_shards, announce
-    )
+        certificate = Certificate(access.certificate, access.certificate_key, access.ca)
+    redirects, awaits_shards = flags.redis_cluster, flags.redis_await_shards
+    return RedisListener(host, port, certificate, users, redirects, awaits_shards, announce, access)
+
+
+def _tls_flags(flags: Namespace) -> dict[str, str]:
+    """Return the paths of the TLS flags that were given, by flag."""
+    paths = {flag: getattr(flags, flag[2:].replace("-", "_")) for flag in TLS_FLAGS}
+    return {flag: path for flag, path in paths.items() if path}
+
+
+def _choose_access(flags: Namespace) -> RedisAccess:
+    """Return the users and TLS files of the port: those that the flags give, and for the rest those
+    that the store remembers. Raises UsageError, NotFoundError or RefusedError."""
+    from engine.kv.redis_access import forget_advice, read_access
+    from engine.redis.users import USERS_FILE, users_folder
+
+    folder, given = store_folder(flags.dir), _tls_flags(flags)
+    remembered = read_access(folder)
+    access = remembered._replace(
+        keys=users_folder(flags.token) or remembered.keys,
+        has_tls=remembered.has_tls or bool(given),
+        **{TLS_FLAGS[flag]: path for flag, path in given.items()},
+    ).with_paths(os.path.abspath)
+    if access.has_tls and not (access.certificate and access.certificate_key):
+        if given:
+            raise UsageError(
+                "--redis-tls and --redis-tls-key must be given together: a certificate and its key."
+            )
+        raise RefusedError(
+            "The other replicas of this store require TLS from Redis clients: give --redis-tls and "
+            f"--redis-tls-key, or {forget_advice(folder)} to serve without it."
+        )
+    paths = [getattr(access, field) for flag, field in TLS_FLAGS.items() if flag not in given]
+    for path in (access.keys and os.path.join(access.keys, USERS_FILE), *paths):
+        if path and not os.path.exists(path):
+            raise RefusedError(
+                f"{path} is missing, but the store remembers it for its Redis port: put it there, "
+                f"or {forget_advice(folder)} to start with only the given flags."
+            )
+    return access
+
+
+def store_folder(folder: str) -> str:
+    """Return the folder that remembers the users and TLS files for a `--dir`: that of the whole
+    store if `folder` is a replica or a group of a store on this machine, and else `folder`."""
+    from engine.kv.cluster_config import has_cluster_file
+    from engine.shards.deployments.store_folders import has_cluster, locate_part
+
+    folder = os.path.abspath(folder)
+    if has_cluster_file(folder):
+        return folder
+    parent, name = os.path.split(folder)
+    if name.isdecimal() and has_cluster(parent) and not has_cluster(folder):
+        folder = parent
+    return (locate_part(folder) or (folder, 1))[0]
 
 
 class RedisPorts:
@@ -188,7 +255,7 @@ class RedisPorts:
     def __init__(self, flags: Namespace, resources: ExitStack) -> None:
         """Read the flags. Raises UsageError, NotFoundError or RefusedError."""
         self._listener, self._resources = parse_redis_listener(flags), resources
-        self.flags = [] if self._listener is None else _shared_flags(flags)
+        self.flags = [] if self._listener is None else _shared_flags(flags, self._listener.access)
         self._addresses: dict[int, str] = {}
         """Reserved addresses, by the replica id from which the port is computed
         (`ReplicaInfo.port_owner`)."""
@@ -226,12 +293,15 @@ def gateway_factory(flags: Namespace) -> Callable[[], Gateway] | None:
     listener = parse_redis_listener(flags)
     if listener is None:
         return None
-    host, port, certificate, users, redirects, awaits_shards, announce = listener
+    host, port, certificate, users, redirects, awaits_shards, announce, access = listener
     others = _other_members(flags)
 
     def create_gateway() -> Gateway:
+        from engine.kv.redis_access import remember_access
         from engine.redis.gateway import Gateway
 
+        # The replica has locked its data by now, so a start that is refused changes nothing.
+        remember_access(store_folder(flags.dir), access, flags.dir)
         options: dict[str, Any] = {"redirects": redirects, "awaits_shards": awaits_shards}
         options["is_inherited"] = flags.redis_inherited
         if announce is not None:
@@ -246,6 +316,17 @@ def gateway_factory(flags: Namespace) -> Callable[[], Gateway] | None:
         )
 
     return create_gateway
+
+
+def check_connected_clients(flags: Namespace, endpoints: Iterable[str]) -> None:
+    """Raise RefusedError if a start with these flags would not serve a client that is connected to
+    the running replica now. `endpoints` are the replica's other addresses."""
+    listener = parse_redis_listener(flags)
+    if listener is not None and listener.users is None:
+        from engine.kv.admin.redis_clients import check_port
+
+        ports = [endpoint.rpartition(":")[2] for endpoint in endpoints]
+        check_port((listener.host, listener.port), [int(one) for one in ports if one.isdecimal()])
 
 
 def _other_members(flags: Namespace) -> Callable[[], Mapping[int, str]]:

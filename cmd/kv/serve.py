@@ -127,6 +127,9 @@ def _options(
     from engine.store_replica import ServeOptions
 
     gateway = redis_flags.gateway_factory(flags) if allows_redis else None
+    if flags.check and allows_redis:
+        others = config.peers, config.clients, config.admin, str(flags.health)
+        redis_flags.check_connected_clients(flags, others)
     commands = restart.restart_commands(flags, argv, config.folder)
     return ServeOptions(
         flags.quota, flags.class_name, flags.accept_replay, flags.check, gateway, commands

@@ -41,11 +41,15 @@ def upgrade(argv: list[str]) -> int:
     parser = kv_parser("upgrade", DESCRIPTION)
     parser.epilog = EPILOG
     group_flag(parser)
+    help_text = "with COMMAND: go on although connected Redis clients may be of other accounts"
+    parser.flag("--force", help_text)
     end = argv.index("--") if "--" in argv else len(argv)
     client_flags(parser, CLUSTER, TIMEOUT_SECONDS)
     flags, command = parser.parse_args(argv[:end]), argv[end + 1 :]
     if end < len(argv) and not command:
         raise UsageError("A command that restarts a replica must follow `--`.")
+    if flags.force and not command:
+        raise UsageError("--force is only valid with `-- COMMAND`.")
     from engine.kv.admin.cluster_control import check_releases
     from engine.kv.admin.upgrade import GroupUpgrade
 
@@ -55,14 +59,19 @@ def upgrade(argv: list[str]) -> int:
     for name, statuses in earlier.items():
         check_releases(statuses, name)
     restarted: list[dict[str, object]] = []
-    for name, endpoints in groups.items():
-        prefix = f"{name}: " if name else ""
-        neighbours = _neighbours(endpoints) if command else {}
-        report = partial(_report, prefix)
-        steps = GroupUpgrade(
-            endpoints, command, flags.timeout, report, neighbours, is_patient=not has_timeout
-        )
-        try:
+    prefixes, prefix = {name: f"{name}: " if name else "" for name in groups}, ""
+    try:
+        for name, endpoints in () if flags.force else groups.items():
+            prefix = prefixes[name]
+            steps = GroupUpgrade(endpoints, command, flags.timeout, partial(_report, prefix))
+            steps.check_redis_clients(earlier[name])
+        for name, endpoints in groups.items():
+            prefix = prefixes[name]
+            neighbours = _neighbours(endpoints) if command else {}
+            report = partial(_report, prefix)
+            steps = GroupUpgrade(
+                endpoints, command, flags.timeout, report, neighbours, is_patient=not has_timeout
+            )
             # A command that restarts a host restarts the replicas of later groups too.
             for replica in steps.run(earlier[name] if command and name else {}):
                 restarted.append({"group": name, **replica._asdict()})
@@ -72,11 +81,11 @@ def upgrade(argv: list[str]) -> int:
                     print_lines(
                         f"{prefix}replica {replica.id} (pid {replica.pid}): {result}", flush=True
                     )
-        except EngineError as error:
-            total = sum(len(group.replicas) for group in groups.values())
-            summary = f"The upgrade stopped after {len(restarted)} of {total} replicas"
-            text = f"{prefix.capitalize()}{str(error).rstrip('.')}. {summary}."
-            return fail_with_result(flags, type(error)(text), {"replicas": restarted})
+    except EngineError as error:
+        total = sum(len(group.replicas) for group in groups.values())
+        summary = f"The upgrade stopped after {len(restarted)} of {total} replicas"
+        text = f"{prefix.capitalize()}{str(error).rstrip('.')}. {summary}."
+        return fail_with_result(flags, type(error)(text), {"replicas": restarted})
     if flags.json:
         print_json({"replicas": restarted, "error": None})
     return 0

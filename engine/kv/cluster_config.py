@@ -2,6 +2,7 @@
 
     DIR/            mode 0700, locked while the cluster is up
       cluster.json  the configuration
+      redis.json    the users and TLS files of the Redis port (`engine.kv.redis_access`)
       sharded       exists if the folder holds a group or the controller of a sharded store
       shards/       in the first group's folder: the other groups and the controller
                     (`engine.shards.deployments.store_folders`)

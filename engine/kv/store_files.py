@@ -17,7 +17,7 @@ def store_files(cluster: str | None, token: str | None) -> Iterator[str]:
     folder = cluster if os.path.isdir(cluster) else os.path.dirname(os.path.abspath(cluster))
     if folder != cluster:
         yield cluster
-    for name in ("cluster.json", "cluster.toml", "sharded", "keys", "shards"):
+    for name in ("cluster.json", "cluster.toml", "redis.json", "sharded", "keys", "shards"):
         yield os.path.join(folder, name)
     for pattern in ("*/member", "data/*/member"):
         yield from map(os.path.dirname, glob(os.path.join(escape(folder), pattern)))

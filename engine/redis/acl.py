@@ -1,7 +1,8 @@
-"""Authentication of Redis clients and their permissions, for a gateway with users.
+"""Authentication of Redis clients and their permissions.
 
-A new connection is unauthenticated. The compiled RESP parser then accepts only short commands and
-runs none on its fast path, and the connection is closed unless it authenticates in time.
+With users, a new connection is unauthenticated. The compiled RESP parser then accepts only short
+commands and runs none on its fast path, and the connection is closed unless it authenticates in
+time. Without users, a connection of another account is treated alike, but cannot authenticate.
 
 Permissions are enforced by giving each connection its own function for looking up commands. So a
 gateway without users pays for no check per command.
@@ -9,12 +10,14 @@ gateway without users pays for no check per command.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING
 
 from engine.redis.commands.command_table import find_command
 from engine.redis.datatypes.command import Command
+from engine.redis.net.accounts import account_refusal
 from engine.redis.replies import CommandError
 from engine.redis.users import WRITE, User, UserList
 
@@ -77,32 +80,68 @@ def user_name(client: Client) -> str:
     `DEFAULT_USER` if the gateway has no users."""
     if client.user is not None:
         return client.user.name
-    return "" if client.find_command is find_unauthenticated_command else DEFAULT_USER
+    return DEFAULT_USER if client.find_command is find_command else ""
+
+
+def _refuse_command(error: str, _: Sequence[bytes]) -> Command:
+    raise CommandError(error)
+
+
+class Unauthenticated:
+    """The unauthenticated connections of one listener, which are limited in number and time."""
+
+    def __init__(self, listener: RespListener) -> None:
+        self._listener = listener
+        self._deadlines: dict[Client, float] = {}
+        """Deadline of each connection, earliest first."""
+
+    def add(self, client: Client, find: Callable[[Sequence[bytes]], Command]) -> None:
+        """Restrict a connection to the commands that `find` returns."""
+        client.user, client.find_command = None, find
+        client.stream.restrict(unauthenticated=True, read_only=True)
+        if client in self._deadlines:
+            return  # the deadline stays the same
+        if len(self._deadlines) >= UNAUTHENTICATED_MAX:
+            self._disconnect(next(iter(self._deadlines)), "crowd")
+        self._deadlines[client] = monotonic() + AUTH_TIMEOUT
+
+    def add_if_foreign(self, client: Client) -> bool:
+        """Refuse all commands of a connection that may be of another account, and return whether it
+        is one. It is not closed at once, since libraries would then report only a broken pipe."""
+        if refusal := account_refusal(client.socket):
+            self._listener.count_refused("account")
+            self.add(client, partial(_refuse_command, refusal))
+        return bool(refusal)
+
+    def discard(self, client: Client) -> None:
+        self._deadlines.pop(client, None)
+
+    def on_timer(self) -> None:
+        """Close the connections whose time is up."""
+        now = monotonic()
+        for client, deadline in list(self._deadlines.items()):
+            if deadline > now:
+                break
+            self._disconnect(client, "late")
+
+    def _disconnect(self, client: Client, reason: str) -> None:
+        if client.find_command is find_unauthenticated_command:  # the others were counted before
+            self._listener.count_refused(reason)
+        self._listener.drop(client)
 
 
 class Acl:
     """Authentication and permission checks for the connections of one listener. Refusals and wrong
     passwords are counted in the listener's `counts`."""
 
-    def __init__(self, users: UserList, listener: RespListener) -> None:
-        self.users, self._listener = users, listener
-        self.unauthenticated: dict[Client, float] = {}
-        """Deadline of each unauthenticated connection, earliest first."""
+    def __init__(self, users: UserList, listener: RespListener, waiting: Unauthenticated) -> None:
+        self.users, self._listener, self._unauthenticated = users, listener, waiting
         self._seen_version = users.version
         listener.counts |= {"wrong_secrets": 0, "dismissed": 0}
 
     def require_auth(self, client: Client) -> None:
         """Make the connection unauthenticated: it is new, or has sent RESET."""
-        client.user, client.find_command = None, find_unauthenticated_command
-        client.stream.restrict(unauthenticated=True, read_only=True)
-        if client in self.unauthenticated:
-            return  # the deadline stays the same
-        if len(self.unauthenticated) >= UNAUTHENTICATED_MAX:
-            self._disconnect(next(iter(self.unauthenticated)), "crowd")
-        self.unauthenticated[client] = monotonic() + AUTH_TIMEOUT
-
-    def on_disconnect(self, client: Client) -> None:
-        self.unauthenticated.pop(client, None)
+        self._unauthenticated.add(client, find_unauthenticated_command)
 
     def authenticate(self, client: Client, name: bytes, secret: bytes) -> None:
         """Log the client in as this user.
@@ -124,19 +163,13 @@ class Acl:
         self._log_in(client, user)
 
     def _log_in(self, client: Client, user: User) -> None:
-        self.unauthenticated.pop(client, None)
+        self._unauthenticated.discard(client)
         writes = user.role == WRITE
         client.user, client.find_command = user, find_command if writes else find_read_only_command
         client.stream.restrict(unauthenticated=False, read_only=not writes)
 
     def on_timer(self) -> None:
-        """Close connections that did not authenticate in time, or whose user was removed or
-        changed."""
-        now = monotonic()
-        for client, deadline in list(self.unauthenticated.items()):
-            if deadline > now:
-                break
-            self._disconnect(client, "late")
+        """Close connections whose user was removed or changed."""
         self.users.reload_if_changed()
         if self._seen_version == self.users.version or self.users.load_error:
             return
@@ -146,7 +179,3 @@ class Acl:
             if user is not None and self.users.find(user.name) != user:
                 self._listener.counts["dismissed"] += 1
                 self._listener.drop(client)
-
-    def _disconnect(self, client: Client, reason: str) -> None:
-        self._listener.count_refused(reason)
-        self._listener.drop(client)

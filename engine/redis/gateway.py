@@ -24,7 +24,7 @@ from engine.kernels.resp import CommandBatch, ProtocolError
 from engine.kernels.zmq_frames import FrameSocket
 from engine.kv.messages import ClientResponse
 from engine.redis import replies
-from engine.redis.acl import Acl
+from engine.redis.acl import Acl, Unauthenticated
 from engine.redis.commands import info, keyspace_commands, multi, pubsub
 from engine.redis.commands.command_table import EVAL_COMMANDS, unknown_command
 from engine.redis.commands.connection_commands import run_connection_command
@@ -89,7 +89,7 @@ class Gateway:
 
     * `member_endpoints` returns the client endpoint of each member of the group.
     * `token` is the path of the token file, for endpoints on TCP.
-    * `users` are the users who may log in; None accepts every client.
+    * `users` are the users who may log in; with None, only this process's account is served.
     * `listener_factory` creates the listener.
     * `redirects` makes a sharded store send clients to the replicas that serve their keys, as in
       Redis Cluster.
@@ -131,7 +131,8 @@ class Gateway:
         host, port = self.listener.address
         self.address = format_address(host, port)
         self.announced = format_address(announce[0], announce[1] or port) if announce else ""
-        self.acl = None if users is None else Acl(users, self.listener)
+        self._unauthenticated = Unauthenticated(self.listener)
+        self.acl = None if users is None else Acl(users, self.listener, self._unauthenticated)
         has_checks = users is not None or listener_factory is not RespListener
         self._timer_at: Nanos | None = 0 if has_checks else None
         self._redirects, self._awaits_shards = redirects, awaits_shards
@@ -316,6 +317,9 @@ class Gateway:
     # --- connections -----------------------------------------------------------------------------
 
     def _on_connect(self, client: Client) -> None:
+        if self.acl is None and self._unauthenticated.add_if_foreign(client):
+            self._timer_at = self._timer_at or 0
+            return
         if self._awaits_shards and not self.store.is_sharded:
             self.reject_input(client, NOT_SHARDED_YET)
             return
@@ -327,12 +331,12 @@ class Gateway:
         """Close connections that have timed out or lost their permission."""
         self._timer_at = now + TIMER_INTERVAL
         self.listener.on_timer(now / SECOND)
+        self._unauthenticated.on_timer()
         if self.acl is not None:
             self.acl.on_timer()
 
     def _on_disconnect(self, client: Client) -> None:
-        if self.acl is not None:
-            self.acl.on_disconnect(client)
+        self._unauthenticated.discard(client)
         client.end_transaction()
         client.postponed_batch = client.deferred = None
         self.pubsub.forget(client)

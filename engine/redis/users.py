@@ -149,16 +149,10 @@ class UserList:
         return user if verify_secret(user, secret) and user is not UNKNOWN_USER else None
 
 
-def keys_folder(keys: str) -> str:
+def users_folder(keys: str | None) -> str:
     """Return the key folder for a value of `--keys`, which names either the folder or one key in
-    it."""
-    return keys if os.path.isdir(keys) else os.path.dirname(keys) or "."
-
-
-def load_users(keys: str | None) -> UserList | None:
-    """Return the users in the key folder that the value of `--keys` refers to. Return None if it
-    refers to no key folder, or if the folder has no users file. Raises RefusedError."""
+    it. Return "" if it refers to no key folder, or if the folder has no users file."""
     if keys is None or not is_keyring_path(keys):
-        return None
-    folder = keys_folder(keys)
-    return UserList(folder) if os.path.lexists(os.path.join(folder, USERS_FILE)) else None
+        return ""
+    folder = keys if os.path.isdir(keys) else os.path.dirname(keys) or "."
+    return folder if os.path.lexists(os.path.join(folder, USERS_FILE)) else ""

@@ -23,6 +23,7 @@ import pytest
 from raw_redis_client import RawRedisClient, encode_command, gateway_addresses
 from support import CommandResult, engine_command, eventually, import_or_skip, is_running, run
 
+from engine.redis.users import new_user
 from engine.runtime.system import IS_LINUX
 from engine.testing.chaos.fault_plan import LINUX_FAULTS
 
@@ -243,11 +244,29 @@ def test_command_ends_with_the_killed_holder_of_its_lock() -> None:
         )
 
 
+SECRET = "the secret of the default user"
+
+
+def redis_user() -> str:
+    """Add the default user, and return the flag that gives it to a store."""
+    Path("keys").mkdir(0o700)
+    Path("keys/users").write_text(f"{new_user('write', 'default', SECRET.encode())}\n")
+    Path("keys/users").chmod(0o600)
+    return "--keys keys"
+
+
+def test_redis_port_needs_a_user() -> None:
+    ran = run(engine_command("kv", "up", "--dir", "store", "--redis", "0"))
+    assert (ran.code, "so the Redis port needs a user" in ran.err) == (6, True), ran
+
+
 def test_redis_port_serves_many_clients_large_replies_and_lua() -> None:
     import_or_skip("lupa", "test")
-    with store("kv", "--replicas 1 --redis 0") as status, ExitStack() as stack:
+    with store("kv", f"--replicas 1 --redis 0 {redis_user()}") as status, ExitStack() as stack:
         address, value = gateway_addresses(status)[1], b"v" * 500_000
         first, second, *others = (stack.enter_context(RawRedisClient(address)) for _ in range(300))
+        for client in (first, second, *others):
+            assert client.call("auth", SECRET) == b"+OK\r\n"
         assert {client.call("ping") for client in others} == {b"+PONG\r\n"}
         first.send(encode_command("blpop", "queue", "0"))
         assert second.call("eval", "return redis.call('rpush', KEYS[1], 'x')", "1", "queue")
@@ -263,11 +282,13 @@ def test_redis_port_with_tls() -> None:
     authority.configure_trust(context)
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path("tls.pem")
     Path("tls.pem").chmod(0o600)
+    flags = f"--redis-tls tls.pem --redis-tls-key tls.pem {redis_user()}"
     with (
-        store("kv", "--replicas 1 --redis 0 --redis-tls tls.pem --redis-tls-key tls.pem") as status,
+        store("kv", f"--replicas 1 --redis 0 {flags}") as status,
         RawRedisClient(gateway_addresses(status)[1]) as client,
     ):
         client.socket = context.wrap_socket(client.socket, server_hostname="127.0.0.1")
+        assert client.call("auth", SECRET) == b"+OK\r\n"
         assert client.call("incr", "n") == b":1\r\n"
 
 
@@ -279,10 +300,15 @@ def test_bench_kv() -> None:
 # --- kill tests of the store ---------------------------------------------------------------------
 
 TEMPORARY_STORE = """
-import subprocess, sys
+import socket, subprocess, sys, urllib.parse
 from engine.testing import TemporaryStore
 
 with TemporaryStore(redis=True) as store:
+    url = urllib.parse.urlsplit(store.redis_url)
+    with socket.create_connection((url.hostname, url.port)) as redis:
+        for command, reply in (("ping", b"-NOAUTH"), (f"auth {url.password}", b"+OK")):
+            redis.sendall(f"{command}\\r\\n".encode())
+            assert redis.recv(100).startswith(reply)
     client = store.client(timeout=None)
     for fault in (store.kill_leader, store.pause, store.partition):
         fault()

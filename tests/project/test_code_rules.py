@@ -193,6 +193,7 @@ def optional_names(source: Source) -> Found:
 
 MAY_USE_LINUX = (
     "engine/runtime/system.py",
+    "engine/runtime/tcp_owners.py",  # tells no account on other systems
     # Tools that say that they need Linux.
     "engine/testing/chaos/descriptor_exhaustion.py",
     "engine/testing/chaos/power_loss/",

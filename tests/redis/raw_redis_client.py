@@ -3,6 +3,7 @@ with."""
 
 from __future__ import annotations
 
+import os
 import shutil
 import socket
 import subprocess
@@ -15,6 +16,7 @@ import pytest
 from support import IN_CI, WATCHDOG, eventually
 
 Address = str | tuple[str, int]
+NOBODY = 65534
 
 
 def encode_command(*args: bytes | str) -> bytes:
@@ -23,11 +25,18 @@ def encode_command(*args: bytes | str) -> bytes:
 
 
 class RawRedisClient:
-    """A connection; `address` is a path, or (host, port)."""
+    """A connection; `address` is a path, or (host, port). With `account`, it belongs to that user
+    ID, and the test is skipped unless it runs as root."""
 
-    def __init__(self, address: Address) -> None:
-        family = socket.AF_UNIX if isinstance(address, str) else socket.AF_INET
-        self.socket = socket.socket(family)
+    def __init__(self, address: Address, account: int | None = None) -> None:
+        if account is not None and os.geteuid() != 0:
+            pytest.skip("only root can connect as another account")
+        if isinstance(address, str):
+            self.socket = socket.socket(socket.AF_UNIX)
+        else:
+            self.socket = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET)
+        if account is not None:
+            os.fchown(self.socket.fileno(), account, -1)
         self.socket.settimeout(WATCHDOG)
         self.socket.connect(address)
         self._read = b""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from argparse import Namespace
 from pathlib import Path
@@ -10,6 +11,7 @@ import pytest
 from in_process_gateway import CertificateAuthority, UserFile
 
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
+from engine.kv.redis_access import RedisAccess, remember_access
 from engine_cmd.flags import Parser, connection_flags
 from engine_cmd.kv import redis_flags
 
@@ -22,13 +24,13 @@ class ServeFlags:
         certificate, key = self.authority.paths
         self.tls = ["--redis-tls", certificate, "--redis-tls-key", key]
         self.keys = ["--keys", self.user_file.folder]
-        self.token = str(folder / "token")
+        self.token, self.store = str(folder / "token"), str(folder / "store")
 
     def parse(self, *arguments: str) -> Namespace:
         parser = Parser()
         redis_flags.serve_flags(parser)
         connection_flags(parser, "")
-        parser.set_defaults(dir="store", parent=0)
+        parser.set_defaults(dir=self.store, parent=0)
         return parser.parse_args(arguments)
 
     def assert_refused(self, error: type[EngineError], reason: str, *arguments: str) -> None:
@@ -76,6 +78,39 @@ def test_local_address_uses_only_the_given_security(flags: ServeFlags) -> None:
     assert found is not None
     assert found.users is None
     assert redis_flags.parse_redis_listener(flags.parse(*flags.keys)) is None
+
+
+def test_flags_replace_only_what_they_name(flags: ServeFlags, tmp_path: Path) -> None:
+    def access(*arguments: str) -> RedisAccess:
+        found = redis_flags.parse_redis_listener(flags.parse("--redis", "0.0.0.0:0", *arguments))
+        assert found is not None
+        return found.access
+
+    first = access(*flags.tls, *flags.keys, "--redis-tls-ca", flags.authority.ca_path)
+    os.mkdir(flags.store)
+    remember_access(flags.store, first)
+    (tmp_path / "no users").mkdir(0o700)
+    assert access() == access("--keys", str(tmp_path / "no users")) == first
+    other = UserFile(tmp_path / "other").folder
+    assert access("--keys", other) == first._replace(keys=other)
+    certificate, key = flags.authority.issue("new")
+    changed = access("--redis-tls", certificate, "--redis-tls-key", key)
+    assert changed == first._replace(certificate=certificate, certificate_key=key)
+
+
+def test_invalid_memory_of_a_store_is_refused(flags: ServeFlags) -> None:
+    os.mkdir(flags.store)
+    path, valid = Path(flags.store, "redis.json"), {"version": 1, **RedisAccess()._asdict()}
+    for content in ([], 1, {"version": 1}, valid | {"version": 2}, valid | {"keys": None}):
+        path.write_text(json.dumps(content))
+        path.chmod(0o600)
+        flags.assert_refused(RefusedError, "is damaged", "--redis", "0", *flags.keys)
+    path.write_text(json.dumps(valid))
+    path.chmod(0o666)
+    flags.assert_refused(RefusedError, "is open to other users", "--redis", "0")
+    path.unlink()
+    path.symlink_to("missing")
+    flags.assert_refused(RefusedError, "redis.json", "--redis", "0")
 
 
 def test_groups_of_a_sharded_store_have_ports_of_their_own(flags: ServeFlags) -> None:

@@ -13,7 +13,7 @@ from support import ci_or_full
 
 from engine.errors import NotFoundError, RefusedError, UsageError
 from engine.redis import users
-from engine.redis.users import UserList, load_users, new_user, parse_users, verify_secret
+from engine.redis.users import UserList, new_user, parse_users, users_folder, verify_secret
 from engine.wire.keyring import KeyFileError
 
 SECRET = b"correct horse battery staple"
@@ -122,10 +122,10 @@ def test_users_are_loaded_only_from_a_key_folder(tmp_path: Path) -> None:
     given = UserFile(tmp_path / "keys")
     token = tmp_path / "keys" / "token"
     token.touch(0o600)
-    assert load_users(None) is None
-    assert load_users(str(token)) is None
-    assert load_users(given.folder) is not None
+    assert users_folder(None) == ""
+    assert users_folder(str(token)) == ""
+    assert users_folder(given.folder) == given.folder
     (tmp_path / "keys" / "n1.secret").touch(0o600)
-    assert load_users(f"{given.folder}/n1") is not None
+    assert users_folder(f"{given.folder}/n1") == given.folder
     os.unlink(given.path)
-    assert load_users(given.folder) is None
+    assert users_folder(given.folder) == ""

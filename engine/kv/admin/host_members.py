@@ -41,14 +41,15 @@ def change_replicas(
     if all(replica.group != endpoints.part for replica in kept):
         raise RefusedError(f"Replica {remove_id} is the only one: add another one first.")
     changed, added = cluster._replace(replicas=tuple(kept)), {}
+    statuses = {}
     if add_at is not None:
-        check_releases(endpoints.statuses())
+        check_releases(statuses := endpoints.statuses())
         address = free_address(add_at, kept) if cluster.is_sharded else add_at
         new, pair = folders.new_replica(cluster.next_id, address)
         new = new._replace(founder=False, group=endpoints.part)
         changed, added = cluster._replace(replicas=(*kept, new), next_id=new.id + 1), {new: pair}
     listed = {replica.member for replica in changed.replicas}
-    with folders.adding_replicas(changed, added):
+    with folders.adding_replicas(changed, added, statuses.values()):
         _check_members(endpoints, cluster)
         members.set_members(endpoints, listed, {one.member: one.peers for one in added}, timeout)
     return changed

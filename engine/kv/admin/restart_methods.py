@@ -14,9 +14,11 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError
 from engine.kv.admin.endpoints import AnyReplica, ClusterEndpoints
+from engine.kv.admin.redis_clients import CUT_OFF
 from engine.kv.messages import STARTED_MS
 from engine.replica.client import AdminClient
 from engine.replica.client_messages import PrepareRestart, Restart, Status
+from engine.runtime.self_restart import DOES_NOT_START
 from engine.wire.addresses import tcp_host
 
 Method = AbstractContextManager[Callable[[], None]]
@@ -67,6 +69,8 @@ class RestartClient(AdminClient):
             reason = self._request(request).reason
         except ConnectionFailed as error:
             raise ConnectionFailed(f"did not confirm the restart. {error}") from None
+        if CUT_OFF in reason:  # the installation needs no repair
+            reason = reason[reason.index(CUT_OFF) :].removesuffix(DOES_NOT_START.partition("{}")[2])
         if reason:
             raise RefusedError(f"keeps running, because {reason}")
 

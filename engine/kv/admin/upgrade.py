@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from engine.errors import EngineError, RefusedError
 from engine.kv.admin.cluster_control import current_leader, replica_pid, version_of
 from engine.kv.admin.endpoints import AnyReplica, ClusterEndpoints
+from engine.kv.admin.redis_clients import check_before_command, serves_any_account
 from engine.kv.admin.restart_methods import Method, choose_method
 from engine.kv.admin.startup_progress import ReplicaProgress, StartupProgress
 from engine.kv.messages import RESTART_PENDING, STARTED_MS
@@ -73,6 +74,17 @@ class GroupUpgrade:
     ) -> None:
         self._endpoints, self._command, self._is_patient = endpoints, command, is_patient
         self._timeout, self._report, self._neighbours = timeout, report, neighbours
+
+    def check_redis_clients(self, statuses: Statuses) -> None:
+        """Raise RefusedError if a replica would no longer serve a Redis client that is connected to
+        it now, or another EngineError. Nothing is restarted."""
+        for replica in self._endpoints.replicas:
+            if replica.id not in statuses or not serves_any_account(statuses[replica.id]):
+                continue
+            with _about(replica), self._method(replica, statuses):  # here the replica checks it
+                if self._command:
+                    is_local = replica.admin.startswith("ipc://")
+                    check_before_command(statuses[replica.id], is_local=is_local)
 
     def run(self, earlier: Mapping[int, Status] = {}) -> Iterator[Restarted]:
         """Restart the replicas one by one, and yield each when it has caught up. A replica that has

@@ -23,9 +23,10 @@ A host of a sharded store has several replicas, those whose keys are in its fold
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import cycle
+from typing import TYPE_CHECKING
 
 from engine.errors import RefusedError, UsageError
 from engine.kv.cluster_config import CLUSTER_FILE, create_directory, unusable_directory_error
@@ -48,11 +49,15 @@ from engine.kv.hosts.keys import (
     key_name,
     update_allowed,
 )
+from engine.kv.redis_access import access_for_new_host, remember_access
 from engine.kv.store_parts import CONTROLLER
 from engine.permissions import LOST_AND_FOUND, make_private
 from engine.storage.files import make_directories, remove_tree, sync_directory, write_atomically
 from engine.storage.member_dir import MEMBER_BITS
 from engine.wire import keyring
+
+if TYPE_CHECKING:
+    from engine.replica.client_messages import Status
 
 DATA, RESTORED, INITIAL = "data", "restored", "initial"
 DEFAULT_REPLICAS = 3
@@ -125,14 +130,17 @@ def _place_replicas(
 
 @contextmanager
 def new_group(
-    cluster: ClusterFile, part: int, addresses: Sequence[HostAddress] | None = None
+    cluster: ClusterFile,
+    part: int,
+    addresses: Sequence[HostAddress] | None = None,
+    statuses: Iterable[Status] = (),
 ) -> Iterator[ClusterFile]:
     """Create new founding replicas for a group or the controller of a sharded store, and yield the
     changed cluster file. By default they get the addresses of the replicas that they replace.
 
     Their folders exist during the block, which may write an `InitialSnapshot` into them. The
     cluster file is written at the end of the block; after an error the folders are removed instead.
-    Raises EngineError.
+    `statuses` is passed to `adding_replicas`. Raises EngineError.
     """
     addresses = addresses or [replica.address for replica in cluster.replicas_of(part)]
     replicas = [replica for replica in cluster.replicas if replica.group != part]
@@ -143,20 +151,26 @@ def new_group(
         created[replica] = pair
     next_id, next_group = cluster.next_id + len(created), max(cluster.next_group, part + 1)
     changed = ClusterFile(cluster.path, tuple(replicas), next_id, next_group)
-    with adding_replicas(changed, created):
+    with adding_replicas(changed, created, statuses):
         yield changed
 
 
 @contextmanager
-def adding_replicas(cluster: ClusterFile, added: Mapping[HostReplica, KeyPair]) -> Iterator[None]:
+def adding_replicas(
+    cluster: ClusterFile, added: Mapping[HostReplica, KeyPair], statuses: Iterable[Status] = ()
+) -> Iterator[None]:
     """Create a host folder for each of the `added` replicas, and write the changed cluster file
-    `cluster` at the end of the block. If the block fails, remove the folders instead. Raises
-    EngineError."""
+    `cluster` at the end of the block. If the block fails, remove the folders instead.
+
+    The folders require Redis users or TLS if one of the running replicas in `statuses` has them.
+    Raises EngineError.
+    """
     check_replicas(cluster.replicas)
-    folders = []
+    folders, access = [], access_for_new_host(statuses, KEYS)
     try:
         for replica, pair in added.items():
             folders.append(create_host_folder(cluster, replica, pair))
+            remember_access(folders[-1], access)
         yield
     except BaseException:
         for folder in folders:

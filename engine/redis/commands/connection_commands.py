@@ -82,7 +82,7 @@ def _auth(gateway: CommandGateway, client: Client, args: Args) -> Reply:
 
 
 def _authenticate(gateway: CommandGateway, client: Client, user: bytes, secret: bytes) -> None:
-    """Log the client in. Without users, every local client is accepted as the default user. Raises
+    """Log the client in. Without users, every connected client is the default user. Raises
     CommandError."""
     if gateway.acl is not None:
         gateway.acl.authenticate(client, user, secret)

@@ -211,7 +211,8 @@ class Replacement:
     def _create(self, stack: ExitStack, part: int, old_count: int, term: int) -> NewPart:
         store, path = self._store, self._path(part)
         if isinstance(store, HostDeployment):
-            store.file = stack.enter_context(new_group(store.file, part, self._addresses))
+            statuses = store.group_statuses(self._lost)
+            store.file = stack.enter_context(new_group(store.file, part, self._addresses, statuses))
             return stack.enter_context(InitialSnapshot(store.file, part, FIRST_ENTRY, term))
         create_directory(path)
         if is_running(path):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from engine.errors import ConnectionFailed, RefusedError
@@ -11,6 +11,7 @@ from engine.kv.cluster_file import ClusterFile, HostAddress
 from engine.kv.hosts.folders import new_group, update_cluster
 from engine.kv.sharding import GroupEndpoints
 from engine.kv.store_parts import CONTROLLER
+from engine.replica.client_messages import Status
 from engine.shards.deployments.deployment import Deployment
 from engine.shards.group_client import enable_sharding
 from engine.terminal import command_line, quote_path
@@ -35,6 +36,13 @@ class HostDeployment(Deployment):
         clients = tuple([replica.client for replica in replicas])
         return GroupEndpoints(clients, tuple([replica.peers for replica in replicas]))
 
+    def group_statuses(self, lost: Collection[int] = ()) -> list[Status]:
+        """Return the statuses of the first group that answers, without asking the `lost` ones."""
+        for group in self.file.groups:
+            if group not in lost and (statuses := self.admin(group).statuses()):
+                return list(statuses.values())
+        return []
+
     def add_group(self, addresses: Sequence[HostAddress]) -> int:
         """Reserve a number for a new group, create the folders for its replicas at `addresses`, and
         return the number. Raises EngineError."""
@@ -46,7 +54,7 @@ class HostDeployment(Deployment):
                     "the current one from a host."
                 )
             group = controller.next_group_number(self.file.next_group)
-        with new_group(self.file, group, addresses) as self.file:
+        with new_group(self.file, group, addresses, self.group_statuses()) as self.file:
             return group
 
     def prepare_group(self, group: int, timeout: float | None) -> None:

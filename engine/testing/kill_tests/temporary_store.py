@@ -146,6 +146,7 @@ class TemporaryStore(Closeable):
         """The helper process that starts the replicas, and removes them at the end."""
         # These imports run while the keeper does its own.
         from engine.kv.store_parts import CONTROLLER
+        from engine.runtime.tcp_owners import can_tell_accounts
         from engine.runtime.tcp_ports import reserve_port
         from engine.shards.deployments.store_folders import part_folder
         from engine.testing.chaos.process_cluster import Cluster
@@ -166,6 +167,9 @@ class TemporaryStore(Closeable):
         if proxy:
             flags.append(f"--segment-bytes={SEGMENT_BYTES}")
         flags += self._replica_flags
+        self._engine_redis_secret = ""
+        if redis and not can_tell_accounts():
+            flags += ["--keys", self._create_redis_user()]
         for part in [*range(1, groups + 1), CONTROLLER] if groups else [1]:
             folder, first = part_folder(self.cluster, part), len(self.replicas()) + 1
             group = self.groups[part] = StoreGroup(
@@ -191,6 +195,18 @@ class TemporaryStore(Closeable):
                 errors.seek(0)
                 reason = errors.read().strip().rpartition("\n")[2].rstrip(".")
                 raise EngineError(f"No store can be created in {self.keeper.folder}: {reason}.")
+
+    def _create_redis_user(self) -> str:
+        """Create a key folder with the default user, who gets a random secret, and return it."""
+        from engine.redis.acl import DEFAULT_USER
+        from engine.redis.users import USERS_FILE, WRITE, new_user
+        from engine.storage.files import write_atomically
+
+        self._engine_redis_secret = os.urandom(24).hex()
+        user = new_user(WRITE, DEFAULT_USER, self._engine_redis_secret.encode())
+        os.mkdir(keys := os.path.join(self.keeper.folder, "keys"), 0o700)
+        write_atomically(os.path.join(keys, USERS_FILE), f"{user}\n".encode(), mode=0o600)
+        return keys
 
     def close(self) -> None:
         """Kill all replicas and remove their files. A second call does nothing, nor does a call in
@@ -261,8 +277,13 @@ class TemporaryStore(Closeable):
 
     @property
     def redis_url(self) -> str:
-        """Return the URL of replica 1 for Redis clients. Every replica accepts all commands."""
-        return f"redis://127.0.0.1:{self.redis_ports[1]}"
+        """Return the URL of replica 1 for Redis clients. Every replica accepts all commands.
+
+        The store serves only your account. Where it cannot tell accounts, as on macOS, the URL has
+        a password, which all ports require.
+        """
+        login = f"default:{self._engine_redis_secret}@" if self._engine_redis_secret else ""
+        return f"redis://{login}127.0.0.1:{self.redis_ports[1]}"
 
     def environment(self) -> dict[str, str]:
         """Return a copy of `os.environ` with the store's addresses, for a subprocess.

@@ -26,6 +26,7 @@ import socket
 import sys
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from heapq import heappop, heappush
 from time import monotonic_ns
 from typing import TYPE_CHECKING, Any, NoReturn
@@ -33,8 +34,10 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import UsageError
+from engine.redis.net.accounts import account_refusal
 from engine.runtime.packets import receive_packet, send_packet
 from engine.runtime.system import new_poller, parent_death_signal, raise_descriptor_limit
+from engine.runtime.tcp_owners import can_tell_accounts
 from engine.sansio import SECOND, Nanos
 from engine.testing.chaos.proxy.connection import READ_BYTES, ConnectionState, ProxiedConnection
 from engine.testing.chaos.proxy.links import (
@@ -159,6 +162,9 @@ class ProxyServer:
             except BlockingIOError, ConnectionAbortedError:
                 return
             source_socket.setblocking(False)
+            if _refuses_account(link, source_socket):
+                self._schedule(SECOND, source_socket.close)  # once the client has read the error
+                continue
             if link.refuses_connections:
                 self._log_event(link, "rejected")
                 source_socket.close()
@@ -458,6 +464,17 @@ class ProxyServer:
             send_packet(self._control, msgpack.packb(packet))
         except BrokenPipeError, ConnectionResetError:
             self._accept_handlers.clear()
+
+
+def _refuses_account(link: Link, accepted: socket.socket) -> bool:
+    """Send an error to a Redis client of another account, which the replica would take for the
+    proxy, and return True. Where accounts cannot be told, the replica requires a user itself."""
+    if link.source != REDIS_CLIENTS or not can_tell_accounts():
+        return False
+    if refusal := account_refusal(accepted):
+        with suppress(OSError):
+            accepted.send(f"-{refusal}\r\n".encode())
+    return bool(refusal)
 
 
 def main() -> None:
