@@ -96,6 +96,9 @@ class Connections(GroupConnections):
             self.sent += [(server, message.mode, frame) for frame in message.frames]
         return server in self.connected
 
+    def send_control(self, server: str, message: object) -> None:
+        self.send(server, message)
+
     def receive(self) -> list[Any]:
         received, self.received = self.received, []
         return received

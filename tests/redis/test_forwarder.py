@@ -17,7 +17,7 @@ from engine.raft.node import NO_NODE
 from engine.redis.replies import CLUSTER_DOWN, UNKNOWN_OUTCOME
 from engine.redis.store.divided_batch import RESPONSE_BYTES_MAX
 from engine.redis.store.forwarder import NO_LEADER_BACKOFF
-from engine.redis.store.in_flight_frame import FRAME_TIMEOUT, RETRY_AFTER
+from engine.redis.store.in_flight_frame import FRAME_TIMEOUT, PROBE_AFTER
 from engine.redis.store.jobs import Job
 from engine.replica.client_messages import Rejected
 from engine.sansio import NEVER, SECOND
@@ -64,9 +64,13 @@ def test_resent_write_is_identical_and_applied_once(store: SimulatedStore, line:
     reject(store, request, unknown=True)
     assert store.step() == []
     assert store.step(NO_LEADER_BACKOFF) == [request]
+    assert request not in store.step(PROBE_AFTER)
     assert store.replica.posted == []
-    assert store.step(RETRY_AFTER) == [request]
+    probes = store.step(PROBE_AFTER)
+    assert request not in probes
     assert store.replica.posted == [LeaderMissed()]
+    store.serve(*probes)
+    assert store.step() == [request]
     for _ in range(3):
         store.serve(request)
         store.step(TICK)
@@ -119,7 +123,7 @@ def test_forwarder_is_idle_until_the_next_retry() -> None:
     store.client.send("set k v")
     assert forwarder.next_wakeup(store.now) <= store.now
     (request,) = store.step()
-    assert forwarder.next_wakeup(store.now) == store.now + RETRY_AFTER
+    assert forwarder.next_wakeup(store.now) == store.now + PROBE_AFTER
     reject(store, request, unknown=True)
     assert forwarder.next_wakeup(store.now) == store.now + NO_LEADER_BACKOFF
 
@@ -156,7 +160,7 @@ def test_writes_take_effect_once_while_shards_move(seed: int, write: str, read: 
     rng, total, waiting = store.rng, 40, list[Request]()
     store.client.send(*[f"{write} {rng.choice(KEYS)} <{number}>" for number in range(total)])
     while not store.client.is_done:
-        waiting += store.step(rng.randrange(SECOND // 10))
+        waiting += store.step(rng.randrange(SECOND // 10) // (1 + len(waiting)))
         if rng.random() < 0.3:
             store.move(rng.randrange(SHARDS))
         if not waiting:

@@ -10,6 +10,21 @@ from engine.redis.store import group_connections
 from engine.redis.store.group_connections import ENDPOINT_REFRESH_INTERVAL, GroupConnections
 
 
+def test_control_connection_is_opened_on_demand_and_closed_alone(monkeypatch):
+    main, control = Mock(), Mock()
+    monkeypatch.setattr(group_connections, "ReconnectingDialer", main)
+    monkeypatch.setattr(group_connections, "ControlDialer", control)
+    with closing(GroupConnections(Mock(clients="own"), None)) as connections:
+        connections._update({2: ("other",)})
+        connections.connected.add("other")
+        for server in ("unknown", "other", "other"):
+            connections.send_control(server, "echo")
+        assert (control.call_count, control().send.call_count) == (1, 2)
+        connections.close_control()
+        assert (control().close.call_count, main().close.call_count) == (1, 0)
+        assert "other" in connections.connected
+
+
 def test_replica_is_dialed_once_its_key_has_reached_the_host(monkeypatch):
     dialer = Mock()
     dial = Mock(side_effect=[RefusedError("no key"), dialer])

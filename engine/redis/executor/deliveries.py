@@ -179,6 +179,12 @@ class Unconfirmed:
         self._sweeps.pop(session, None)
         self._sweeps[session] = 0
 
+    def extend(self, session: bytes) -> None:
+        """Restart the wait for a session's confirmation, if one is awaited: the answer or the
+        confirmation is still under way."""
+        if session in self._sweeps:
+            self._sweeps[session] = 0
+
     def sweep(self) -> Mapping[bytes, int]:
         """Do a periodic check for popped elements whose delivery no gateway has confirmed. Forget
         the sessions that have confirmed theirs. Return those that have stayed unconfirmed for

@@ -35,6 +35,8 @@ from engine.redis.executor.requests import (
     FIGURES,
     KILL,
     LOW_LEVEL,
+    OUTSTANDING,
+    OUTSTANDING_ROW,
     PASSED_ON,
     PENDING,
     READS,
@@ -84,10 +86,12 @@ class Executor:
         self._feeds = Feeds(handler.published)
         self._deliveries: dict[int, Unconfirmed] = {}
         self._unconfirmed: list[Request] = []
+        self._confirming: list[Request] = []
+        """Reads for which a ReadIndex request is in progress."""
         self._slow_reads: dict[tuple[Link, int], Request] = {}
         """Slow reads that have been answered, by connection and request number. The gateway may
         have resent them while they ran, and those copies must not run again."""
-        self._is_confirming = self._has_deliveries = False
+        self._has_deliveries = False
         self.sweep_interval = SWEEP_INTERVAL
         self._placeholders = self._term = self._next_id = 0
         self._sweep_at: Nanos = 0
@@ -107,6 +111,8 @@ class Executor:
             handler.malformed += 1
         elif reason := self._check_leadership():
             self._reject([request], reason)
+        elif OUTSTANDING in request.scripts:
+            self._answer_probe(request)
         elif request.renewed_at < self._reported_at and _counts_subscribers(request):
             self._reject([request], NEW_LEADER)
         elif request.kind == READS and self.lua.is_busy and self._has_read(request):
@@ -129,6 +135,30 @@ class Executor:
                 self._answer_pending([known])
             if known is None or (queue.has_writes and not self._placeholders):
                 self._request_entry()
+
+    def _answer_probe(self, probe: Request) -> None:
+        """Renew the frames that a gateway's probe names, and tell it which of them are in
+        progress."""
+        handler, now, shard = self._handler, probe.renewed_at, shard_in(probe.number)
+        if probe.kind == READS and handler.served_shard(shard) is None:
+            self._refuse([probe])
+            return
+        rows = {row[0]: row[1:] for row in OUTSTANDING_ROW.iter_unpack(probe.scripts[OUTSTANDING])}
+        self._answer(self._feeds.renew(probe.link, rows, now, handler.replica.applied_index))
+        queue = self._queue(shard)
+        reads = [*self._unconfirmed, *self._confirming, *queue.reads]
+        reads += queue.running.taken if queue.running else ()
+        found = {one.number: one for one in reads if one.link == probe.link and one.number in rows}
+        for number, (kind, session, sequence) in rows.items():
+            if (write := queue.renew(kind, session, sequence, now)) is not None:
+                found[number] = write
+            if shard in self._deliveries:
+                self._deliveries[shard].extend(session)
+        self._answer_pending([one for one in found.values() if one.words or self.lua.is_busy])
+        probe.answer = msgpack.packb((OK, [list(found)]))
+        self._answer([probe])
+        if queue.has_writes and not self._placeholders:
+            self._request_entry()
 
     def _run_at_once(self, request: Request) -> object:
         if request.kind == SUBSCRIPTIONS:
@@ -208,9 +238,10 @@ class Executor:
         if self._has_deliveries:
             self.wake_at = self._sweep_at
         self._advance_all(now)
-        if not self._unconfirmed or self._is_confirming:
+        if not self._unconfirmed or self._confirming:
             return []
-        reads, self._unconfirmed, self._is_confirming = self._unconfirmed, [], True
+        reads = self._confirming = self._unconfirmed
+        self._unconfirmed = []
         return [RequestReadIndex(self._handler.add_callback(self._on_confirmed, reads))]
 
     def _sweep(self, now: Nanos) -> None:
@@ -234,7 +265,7 @@ class Executor:
         self._has_deliveries = any(self._deliveries.values())
 
     def _on_confirmed(self, answer: ReadState | RequestRefused, reads: list[Request]) -> None:
-        self._is_confirming = False
+        self._confirming = []
         if isinstance(answer, RequestRefused) or self._check_leadership():
             self._reject(reads, NOT_LEADER)
             return

@@ -3,13 +3,15 @@ published messages, with a `FEED` request (see `requests`)."""
 
 from __future__ import annotations
 
+from collections.abc import Container
+
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kv.commands import OK
 from engine.kv.server.published import PublishedMessages
 from engine.redis.executor.requests import REPORTED, Request
 from engine.redis.executor.subscribers import Subscribers
-from engine.sansio import Link
+from engine.sansio import Link, Nanos
 
 
 class Feeds:
@@ -39,6 +41,16 @@ class Feeds:
         else:
             self.waiting[request.link] = request
         return bool(request.answer)
+
+    def renew(self, link: Link, numbers: Container[int], now: Nanos, index: int) -> list[Request]:
+        """Handle a gateway's probe for the frames with these numbers, when the entries up to
+        `index` are applied. If its poll is among them, answer that and return it in a list."""
+        self.subscribers.renew(link, 0, now)
+        poll = self.waiting.get(link)
+        if poll is None or poll.number not in numbers:
+            return []
+        poll.renewed_at = now
+        return [poll] if self.add(poll, index) else []
 
     def forget(self, link: Link) -> None:
         self.waiting.pop(link, None)

@@ -21,14 +21,15 @@ nanoseconds: no session that was used within that time has expired. The kinds of
 
 * `WRITES`: the results are recorded in the log, together with the changes.
 * `READS` has no session, and writes nothing.
-* `WAITS` has one blocking command, and is answered when that finds something. The gateway repeats
-  the frame while it waits. It gets PENDING each time, with new arguments for the command if they
-  have changed. To end the wait, it sends the same sequence number as `TIMED_OUT`, or as `WRITES`
-  without a task. That uses up the number, so no late copy of the frame can pop an element.
+* `WAITS` has one blocking command, and is answered when that finds something. The gateway renews
+  the frame while it waits, by `OUTSTANDING` or by repeating it. It gets PENDING for a repetition,
+  and if the command's arguments have changed. To end the wait, it sends the same sequence number as
+  `TIMED_OUT`, or as `WRITES` without a task. That uses up the number, so no late copy of the frame
+  can pop an element.
 * `FEED` polls for published messages. `sequence` is 1 + the index of a log entry, or 0 for the
   latest entry. The answer is [OK, [index, complete, [[channel, message], …], reported]], with the
   messages after that entry and up to `index`. It is sent when there are messages, or when the
-  frame is repeated. `reported` is false if the leader lacks the report of subscriptions that the
+  frame is renewed. `reported` is false if the leader lacks the report of subscriptions that the
   note `REPORTED` names.
 * `KILL` ends a slow script. The answer is [OK, [whether there was one]].
 * `SUBSCRIPTIONS` reports a gateway's subscribers. In place of each task it has [whether it is a
@@ -43,10 +44,14 @@ nanoseconds: no session that was used within that time has expired. The kinds of
   answer. A pop is undone if its byte is 0 or missing. A frame without this note confirms all.
 * `REPORTED` is the sequence number of the gateway's last `SUBSCRIPTIONS`, big-endian.
 * `COUNTS_SUBSCRIBERS`: a new leader rejects the frame until the gateways have had time to report.
+* `OUTSTANDING` makes the frame a probe, which is not run. It has an `OUTSTANDING_ROW` for each of
+  some frames of the same shard. Their waits and unconfirmed pops are renewed, as if they had been
+  repeated. The answer is [OK, [[number, …]]], and lists those that the executor is yet to answer.
 """
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Mapping, Sequence
 from typing import Any, TypeAlias
 
@@ -60,7 +65,9 @@ WRITES, READS, WAITS, TIMED_OUT, FEED, KILL, SUBSCRIPTIONS, FIGURES = range(8)
 PENDING = 126
 """Result code by which the executor says that it has received a frame and will answer it later."""
 CONFIRMS, PASSED_ON, REPORTED = b"confirms", b"passed on", b"reported"
-COUNTS_SUBSCRIBERS = b"counts subscribers"
+COUNTS_SUBSCRIBERS, OUTSTANDING = b"counts subscribers", b"outstanding"
+OUTSTANDING_ROW = struct.Struct(f">QB{SESSION_BYTES}sQ")
+"""Number, kind, session and sequence number of a frame."""
 LOW_LEVEL = "the group has too low a format level"
 """Reason with which a leader rejects all frames until its group's format level has risen."""
 ABANDONED_AFTER: Nanos = 3 * SECOND
@@ -140,6 +147,8 @@ def unpack_request(link: Link, frame: bytes, now: Nanos) -> Request | None:
     if scripts and (
         set(map(type, scripts.values())) != {bytes} or (tasks and PASSED_ON in scripts)
     ):
+        return None
+    if scripts and len(scripts.get(OUTSTANDING, b"")) % OUTSTANDING_ROW.size:
         return None
     if kind in (WRITES, WAITS, TIMED_OUT) and (len(session) != SESSION_BYTES or not sequence):
         return None

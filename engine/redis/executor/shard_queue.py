@@ -103,6 +103,17 @@ class ShardQueue:
             self.waiters.wake(known.names)
         return known
 
+    def renew(self, kind: int, session: bytes, sequence: int, now: Nanos) -> Request | None:
+        """Renew the unanswered write that a probe names, and return it. Return None if there is
+        none, or if the frame that ends its wait has not arrived."""
+        known = self._known.get((session, sequence))
+        if known is None or (known.kind == WAITS and kind != WAITS):
+            return None
+        known.renewed_at = now
+        if known.awaited is not None:  # native writes do not wake waiters, so check again
+            self.waiters.wake(known.names)
+        return known
+
     def add_own(self, request: Request) -> None:
         """Queue a request that the leader has created to put back popped elements that a gateway
         never confirmed. Skip it if that gateway has meanwhile sent one with the same session and
@@ -130,7 +141,7 @@ class ShardQueue:
     def drop_abandoned(self, now: Nanos, link: Link | None = None) -> None:
         """Remove the blocking commands whose gateway is gone, since elements popped for them would
         reach no client. A gateway counts as gone if it is the disconnected `link`, or has stopped
-        repeating its request."""
+        renewing its request."""
         for request in list(self._known.values()):
             is_gone = request.link == link or now - request.renewed_at > ABANDONED_AFTER
             if is_gone and request.awaited is not None:

@@ -2,9 +2,9 @@
 answered or times out. An unsharded store is treated as one group with the single shard `UNSHARDED`.
 
 A frame that was refused, rejected or lost is sent again, to the group and the replica that are
-known by then. Each write is still applied only once, because it carries a session, and sessions
-move with their shard. Frames for shards that this replica leads go directly to its own request
-handler.
+known by then. It counts as lost if its connection or its leader has changed, or if a `LossProbe`
+shows that. Each write is still applied only once, because it carries a session, and sessions move
+with their shard. Frames for shards that this replica leads go directly to its own request handler.
 """
 
 from __future__ import annotations
@@ -31,7 +31,13 @@ from engine.raft.node import NO_NODE
 from engine.redis.executor.requests import LOW_LEVEL
 from engine.redis.replies import LEVEL_TOO_LOW, NO_DISK_SPACE
 from engine.redis.store.group_connections import GroupConnections
-from engine.redis.store.in_flight_frame import FRAME_TIMEOUT, InFlightFrame, Route
+from engine.redis.store.in_flight_frame import (
+    FRAME_TIMEOUT,
+    SHORT_FRAME_BYTES,
+    InFlightFrame,
+    Route,
+)
+from engine.redis.store.loss_probe import LossProbe
 from engine.replica.client_messages import Rejected
 from engine.sansio import NEVER, SECOND, LinkChanged, Nanos, Received
 
@@ -46,10 +52,13 @@ store rises moments after its start."""
 CHECK_PAUSE: Nanos = SECOND // 200
 """Minimal interval between two scans of all unanswered frames for retries and timeouts. A scan is
 costly, since thousands of frames may be waiting."""
-EXTENSIONS_MAX = 10
-SHORT_FRAME_BYTES = 1 << 12
-"""Size up to which requests with Redis commands are combined into one network message if they go to
-the same replica."""
+BUSY_SECONDS_MAX, TRANSFER_SECONDS_MAX = 10, 55
+"""Seconds by which a frame's timeout is postponed at most, while a replica is busy with a command,
+and while the frame's replica is known to be alive."""
+ALIVE_FOR: Nanos = SECOND * 2 // 5
+"""Time after the last echo from a replica in which no other leader is searched for."""
+CONTROL_LINGER: Nanos = 10 * SECOND
+"""Time after the last echo for which the control connections stay open."""
 _FIRST_NUMBER = 1 << 40
 """Value from which the forwarder numbers its request messages. It is high enough to avoid the
 numbers of the messages for simple commands such as GET, which compiled code assigns separately in
@@ -76,11 +85,14 @@ class Forwarder:
         self.counts = {"frames": 0, "repeated": 0, "late": 0}
         self.replicated_time: Nanos = 0
         """Latest value of the store's replicated clock that another replica has reported."""
+        self.echoes: dict[int, LossProbe] = {}
+        """Probes in flight, by the numbers of their echoes."""
         self._senders: dict[Sender, None] = {}
         self._in_flight: dict[int, InFlightFrame] = {}
         self._unsent: list[InFlightFrame] = []
         self._check_at: Nanos = NEVER
         """Earliest time at which an unanswered frame has to be resent or times out."""
+        self._close_control_at: Nanos = NEVER
         self._last_number = _FIRST_NUMBER
         self._known_leader = (NO_NODE, 0)
 
@@ -120,6 +132,15 @@ class Forwarder:
         frame.target, frame.retry_at = "", at
         self._check_at = min(self._check_at, at)
 
+    def probe_later(self, frame: InFlightFrame, now: Nanos) -> None:
+        """Keep waiting for the replica to which a frame was sent, and schedule the next probe."""
+        frame.probe, frame.retry_at = 0, frame.next_probe_at(now)
+        self._check_at = min(self._check_at, frame.retry_at)
+
+    def frames_of(self, numbers: Iterable[int]) -> list[InFlightFrame]:
+        """Return those of the frames with these numbers that are in flight."""
+        return [self._in_flight[number] for number in numbers if number in self._in_flight]
+
     def wait_for_level(self, frame: InFlightFrame, now: Nanos) -> None:
         """Retry a frame whose group has too low a format level. After `LEVEL_GRACE`, fail it
         instead, unless it is a write that may have been executed."""
@@ -137,7 +158,7 @@ class Forwarder:
         """Return the time for the next `send_due`."""
         if self._unsent:
             return 0
-        wake_at = self._connections.next_wakeup
+        wake_at = min(self._connections.next_wakeup, self._close_control_at)
         if self._in_flight:
             raft = self._replica.raft
             is_known = self._known_leader == (raft.leader, raft.term)
@@ -158,6 +179,9 @@ class Forwarder:
                     self.retry(frame, now)
         if now >= self._check_at:
             self._check_frames(now)
+        if now >= self._close_control_at:
+            self._close_control_at = NEVER
+            connections.close_control()
         for sender in list(self._senders):
             if (due_at := sender.due_at(now)) <= now:
                 sender.send_due(now)
@@ -167,9 +191,10 @@ class Forwarder:
         return self._send_frames(now) if self._unsent else []
 
     def _check_frames(self, now: Nanos) -> None:
-        """Go through the unanswered requests: queue those that are due for a retry, and fail those
+        """Go through the unanswered requests: probe or queue those that are due, and fail those
         whose deadline has passed."""
         check_at = self._check_at = NEVER
+        silent: dict[tuple[str, Route, int], list[InFlightFrame]] = {}
         for frame in list(self._in_flight.values()):
             if not frame.retry_at:  # it is queued
                 continue
@@ -177,21 +202,33 @@ class Forwarder:
                 del self._in_flight[frame.number]
                 self.counts["late"] += 1
                 frame.finish(frame.failure_reply, now)
-            elif now >= frame.retry_at:
-                if frame.target and not frame.may_wait:
-                    self._on_silence(frame)
-                frame.may_wait, frame.retry_at = frame.may_wait and not frame.target, 0
-                self._unsent.append(frame)
-            else:
+            elif now < frame.retry_at:
                 check_at = min(check_at, frame.deadline, frame.retry_at)
+            elif frame.is_obsolete:
+                del self._in_flight[frame.number]
+                frame.finish(b"", now)
+            elif frame.target and now < frame.resend_at:
+                silent.setdefault((frame.target, frame.route, frame.mode), []).append(frame)
+                frame.retry_at = frame.resend_at
+                check_at = min(check_at, frame.deadline, frame.retry_at)
+            else:
+                if frame.target and not frame.may_wait and now > frame.heard_at + ALIVE_FOR:
+                    self._on_silence(frame)
+                frame.retry_at = 0
+                self._unsent.append(frame)
         self._check_at = min(self._check_at, max(check_at, now + CHECK_PAUSE))
+        for frames in silent.values():
+            probe = LossProbe(self, frames)
+            self.echoes[probe.echo_number] = probe
+            self.add(probe, now)
 
     def _extend(self, frame: InFlightFrame, now: Nanos) -> bool:
-        """Postpone the timeout of a sent frame by a second if a long-running command has recently
-        kept a replica busy, up to `EXTENSIONS_MAX` times. Return whether it was postponed. Failing
-        the frame would only make its client send that command again."""
-        is_delayed = frame.target and now < self._replica.busy_at + 2 * SECOND
-        if not is_delayed or frame.extensions == EXTENSIONS_MAX:
+        """Postpone the timeout of a sent frame by a second if its replica has recently been alive,
+        or if a long-running command has kept a replica busy. Return whether it was postponed.
+        Failing the frame would only make its client send that command again."""
+        is_alive = now < frame.heard_at + 2 * SECOND and frame.extensions < TRANSFER_SECONDS_MAX
+        is_busy = now < self._replica.busy_at + 2 * SECOND and frame.extensions < BUSY_SECONDS_MAX
+        if not (frame.target and (is_alive or is_busy)):
             return False
         frame.deadline, frame.extensions = now + SECOND, frame.extensions + 1
         return True
@@ -210,6 +247,10 @@ class Forwarder:
             if frame.number not in self._in_flight:
                 continue
             frame.group, retry_at = frame.route.group, frame.refresh(now)
+            if isinstance(frame, LossProbe):
+                self._send_echo(frame, local, now)
+            else:
+                frame.probe, frame.heard_at = 0, -NEVER
             server = connections.leader_of(frame.group, now)
             if not server and frame.ends_request:
                 server = connections.guess_leader(now)
@@ -224,15 +265,25 @@ class Forwarder:
                 self._try_other_group(frame)
                 self._back_off(frame, now)
                 continue
-            self.counts["frames"] += 1
-            if frame.unrejected_sends > 0:
-                self.counts["repeated"] += 1
+            if not isinstance(frame, LossProbe):
+                self.counts["frames"] += 1
+                if frame.unrejected_sends > 0:
+                    self.counts["repeated"] += 1
             frame.target, frame.retry_at = server, retry_at
             frame.unrejected_sends += 1
             self._check_at = min(self._check_at, retry_at)
         for server, waiting in shared.items():
             connections.send(server, ClientRequests(EXECUTE, tuple(waiting)))
         return local
+
+    def _send_echo(self, probe: LossProbe, local: list[bytes], now: Nanos) -> None:
+        if (echo := probe.take_echo()) is None:
+            return
+        if probe.server == self._connections.own_endpoint:
+            local.append(msgpack.packb(tuple(echo)))
+        else:
+            self._connections.send_control(probe.server, echo)
+            self._close_control_at = now + CONTROL_LINGER
 
     def _back_off(self, frame: InFlightFrame, now: Nanos) -> None:
         """Retry a frame after a short pause, because no leader is known. Frames with a distant
@@ -281,7 +332,7 @@ class Forwarder:
         handle this kind of message."""
         if type(message) is ClientResponse:
             for response in message.frames:
-                self._on_response(response, now)
+                self._on_response(server, response, now)
         elif type(message) is Rejected:
             self._on_rejected(server, message, now)
         elif type(message) is WrongShard:
@@ -295,10 +346,16 @@ class Forwarder:
             return False
         return True
 
-    def _on_response(self, response: bytes, now: Nanos) -> None:
-        frame = self._in_flight.get(response_number(response) or 0)
+    def _on_response(self, server: str, response: bytes, now: Nanos) -> None:
+        number = response_number(response) or 0
+        frame = self._in_flight.get(number)
         try:
-            if frame is None or not frame.on_response(response, now):
+            if frame is None:
+                if number in self.echoes:
+                    self.echoes[number].on_echo(response, now)
+                return
+            frame.responder = server
+            if not frame.on_response(response, now):
                 return
         except ValueError:
             return  # from an incompatible version: the frame is sent again
@@ -306,14 +363,11 @@ class Forwarder:
         frame.route.refusals, frame.route.group = 0, frame.group
         frame.finish(b"", now)
 
-    def _frames_of(self, numbers: Iterable[int]) -> list[InFlightFrame]:
-        return [self._in_flight[number] for number in numbers if number in self._in_flight]
-
     def _on_rejected(self, server: str, message: Rejected, now: Nanos) -> None:
         connections = self._connections
         connections.on_sender_known(message.sender, server)
         is_known = connections.follow_redirect(server, message.leader)
-        for frame in self._frames_of(message.numbers):
+        for frame in self.frames_of(message.numbers):
             if not message.unknown:
                 frame.unrejected_sends -= 1
             if message.reason == DISKS_FULL and frame.is_write and not frame.unrejected_sends:
@@ -331,7 +385,7 @@ class Forwarder:
 
     def _on_wrong_shard(self, server: str, message: WrongShard, now: Nanos) -> None:
         """Send refused requests to the group that probably serves their shard."""
-        frames = self._frames_of(message.numbers)
+        frames = self.frames_of(message.numbers)
         delays = {route: route.backoff() for route in {frame.route for frame in frames}}
         for frame in frames:
             frame.unrejected_sends -= 1

@@ -14,8 +14,8 @@ from engine.kv.messages import GetGroups, GetTime
 from engine.kv.sharding import NO_GROUP, ShardConfiguration
 from engine.raft.node import NO_NODE
 from engine.replica.client import LeaderCache
-from engine.sansio import NEVER, SECOND, Event, LinkChanged, Nanos
-from engine.wire.endpoint import ReconnectingDialer
+from engine.sansio import NEVER, SECOND, Event, Link, LinkChanged, Nanos, control, peer
+from engine.wire.reconnecting_dialer import ControlDialer, ReconnectingDialer
 
 if TYPE_CHECKING:
     from engine.replica.replica_process import ReplicaProcess
@@ -46,7 +46,7 @@ class GroupConnections:
         list it yet. The attempt is repeated periodically."""
         self._retry_at: Nanos = 0
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-        self._dialers: dict[str, ReconnectingDialer] = {}
+        self._dialers: dict[Link, ReconnectingDialer] = {}
 
     @property
     def state(self) -> GroupState | None:
@@ -104,11 +104,9 @@ class GroupConnections:
                 cache.connected = self.connected
         wanted = {server for cache in self.groups.values() for server in cache.servers}
         wanted.discard(self.own_endpoint)
-        for server in self._dialers.keys() - wanted:
-            self._disconnect(server)
-        for server in wanted - self._dialers.keys():
-            self._connect(server)
-        self._lacks_keys = len(self._dialers) < len(wanted)
+        for link in [link for link in self._dialers if link.principal not in wanted]:
+            self._disconnect(link)
+        self._lacks_keys = None in [self._dialer_of(peer(server)) for server in wanted]
 
     def _expect_store(self, store: str) -> None:
         """Send the store's identity on all connections, so that a replica that belongs to another
@@ -117,21 +115,25 @@ class GroupConnections:
         for server in self.connected:
             self.send(server, GetGroups(store))
 
-    def _connect(self, server: str) -> None:
-        try:
-            dialer = ReconnectingDialer(
-                server, context=self._context, role="client", token=self._token
-            )
-        except EngineError:
-            return
-        self._dialers[server] = dialer
-        self._replica.sockets.watch(dialer)
+    def _dialer_of(self, link: Link) -> ReconnectingDialer | None:
+        """Return a connection, after opening it if necessary; None if that is impossible."""
+        if link not in self._dialers:
+            server = link.principal
+            dial = ReconnectingDialer if link == peer(server) else ControlDialer
+            try:
+                dialer = dial(server, context=self._context, role="client", token=self._token)
+            except EngineError:
+                return None
+            self._dialers[link] = dialer
+            self._replica.sockets.watch(dialer)
+        return self._dialers[link]
 
-    def _disconnect(self, server: str) -> None:
-        dialer = self._dialers.pop(server)
+    def _disconnect(self, link: Link) -> None:
+        dialer = self._dialers.pop(link)
         self._replica.sockets.unwatch(dialer)
         dialer.close()
-        self.connected.discard(server)
+        if link == peer(link.principal):
+            self.connected.discard(link.principal)
 
     def pollables(self) -> tuple[FrameSocket | int, ...]:
         return tuple([one for dialer in self._dialers.values() for one in dialer.pollables()])
@@ -146,8 +148,18 @@ class GroupConnections:
 
     def send(self, server: str, message: object) -> bool:
         """Send a message; False if there is no connection."""
-        dialer = self._dialers.get(server)
+        dialer = self._dialers.get(peer(server))
         return dialer is not None and dialer.send(message)
+
+    def send_control(self, server: str, message: object) -> None:
+        """Send a small message over the control connection, which the first such message opens."""
+        if peer(server) in self._dialers and (dialer := self._dialer_of(control(server))):
+            dialer.send(message)
+
+    def close_control(self) -> None:
+        """Close all control connections."""
+        for link in [link for link in self._dialers if link != peer(link.principal)]:
+            self._disconnect(link)
 
     def receive(self) -> list[Event]:
         """Return the messages that have arrived, and the connections that have changed."""
@@ -203,8 +215,8 @@ class GroupConnections:
         return False
 
     def close(self) -> None:
-        for server in list(self._dialers):
-            self._disconnect(server)
+        for link in list(self._dialers):
+            self._disconnect(link)
         self._context.destroy()
 
 

@@ -22,7 +22,7 @@ from engine.redis.executor.requests import (
     pack_request,
 )
 from engine.redis.store.forwarder import Forwarder
-from engine.redis.store.in_flight_frame import FRAME_TIMEOUT, RENEW_AFTER, InFlightFrame, Route
+from engine.redis.store.in_flight_frame import FRAME_TIMEOUT, InFlightFrame, Route
 from engine.sansio import NEVER, SECOND, Nanos
 
 NO_SESSION = b"", 0
@@ -30,9 +30,9 @@ FIGURES_TIMEOUT: Nanos = SECOND // 2
 """Time for which INFO waits for a group's key counts. It is short because client libraries send
 INFO before they use a new connection."""
 PAUSE_MAX: Nanos = 2 * SECOND
-"""Longest pause of this process after which the gateway still trusts an answer with popped
-elements, as from LPOP. After a longer one, the leader may have put the elements back for lack of a
-confirmation, so the request is sent again."""
+"""Longest time without a renewal, as when this process is paused, after which the gateway still
+trusts an answer with popped elements, as from LPOP. After a longer one, the leader may have put the
+elements back for lack of a confirmation, so the request is sent again."""
 TIMEOUT_GRACE: Nanos = SECOND // 2
 """Time past its own timeout after which a blocking command ends even though no leader can be
 reached."""
@@ -74,6 +74,14 @@ class TaskFrame(InFlightFrame):
     def ends_request(self) -> bool:
         return self.kind == WRITES and not self.tasks
 
+    @property
+    def resend_at(self) -> Nanos:
+        return self.timeout_at if self.kind == WAITS else NEVER
+
+    @property
+    def outstanding(self) -> tuple[int, int, bytes, int]:
+        return self.number, self.kind, *self.session
+
     def first_deadline(self, now: Nanos) -> Nanos:
         if self.kind != WAITS:
             return now + (FIGURES_TIMEOUT if self.kind == FIGURES else FRAME_TIMEOUT)
@@ -102,14 +110,17 @@ class TaskFrame(InFlightFrame):
         self._was_paused |= now - self._seen_at > PAUSE_MAX
         self._seen_at = now
 
+    def on_alive(self, now: Nanos, *, is_renewed: bool) -> None:
+        if self.kind != FIGURES:
+            self.heard_at = now
+        if is_renewed:
+            self._note_pause(now)
+
     def refresh(self, now: Nanos) -> Nanos:
         self._note_pause(now)
-        if self.kind != WAITS:
-            return super().refresh(now)
-        if now < self.timeout_at:
-            return min(super().refresh(now), self.timeout_at)
-        self._rewrite(TIMED_OUT, self.tasks)
-        return super().refresh(now)
+        if now >= self.resend_at:
+            self._rewrite(TIMED_OUT, self.tasks)
+        return self.next_probe_at(now)
 
     def on_response(self, response: bytes, now: Nanos) -> bool:
         _, self.answer = msgpack.unpackb(response, use_list=False)
@@ -128,8 +139,8 @@ class TaskFrame(InFlightFrame):
             database, resp3, slot, _, watched = self.tasks[0]
             self._rewrite(WAITS, [(database, resp3, slot, [self.answer[1]], watched)])
         self.may_wait = True
-        if self.kind == WAITS and self.retry_at:
-            self.retry_at = min(now + RENEW_AFTER, self.timeout_at)
+        if self.kind == WAITS and self.retry_at and self.target:
+            self._forwarder.probe_later(self, now)
         return False
 
     def finish(self, error: bytes, now: Nanos) -> None:

@@ -29,7 +29,7 @@ from engine.redis.store.store_part import StorePart
 from engine.redis.store.task_frames import NO_SESSION, TaskFrame
 from engine.redis.store.task_sessions import TaskSessions
 from engine.replica.batching import AdaptiveBatching
-from engine.sansio import NEVER, Nanos
+from engine.sansio import NEVER, SECOND, Nanos
 
 TASKS_MAX = 1 << 14
 
@@ -185,8 +185,8 @@ class TaskSender:
         if not error and frame.answer[0] == SESSION_EXPIRED:
             # If an earlier send of this frame had run, its session could not have expired yet,
             # unless the leader keeps sessions only for a very short time.
-            retention = max(frame.answer[1:], default=0)
-            if frame.unrejected_sends < 2 or retention > 4 * FRAME_TIMEOUT:
+            retention, extended = max(frame.answer[1:], default=0), frame.extensions * SECOND
+            if frame.unrejected_sends < 2 or retention > 4 * FRAME_TIMEOUT + extended:
                 self.sessions.forget_free()
                 return [None] * len(frame.tasks)
         if not error and frame.answer[0] in (SESSION_EXPIRED, STALE):

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from engine.kv import commands
-from engine.redis.executor.requests import PASSED_ON, WRITES
+from engine.redis.executor.requests import OUTSTANDING, OUTSTANDING_ROW, PASSED_ON, WRITES
 from engine.redis.store.in_flight_frame import RENEW_AFTER
 from engine.redis.store.jobs import Job
 from engine.redis.store.store_part import StorePart
@@ -141,6 +141,8 @@ class TaskSessions:
     ) -> None:
         forwarder, route = self._forwarder, self._part.route
         notes = {} if passed_on is None else {PASSED_ON: passed_on}
+        if not is_needed:  # a renewal, which would otherwise fetch the stored answer again
+            notes[OUTSTANDING] = OUTSTANDING_ROW.pack(0, WRITES, session, sequence)
         on_done = partial(self._on_done, passed_on, is_needed)
         frame = TaskFrame(forwarder, route, WRITES, (session, sequence), (), notes, on_done)
         forwarder.add(frame, now)

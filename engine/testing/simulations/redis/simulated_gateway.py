@@ -23,7 +23,7 @@ from engine.redis.store.jobs import Job, Pipeline, Share
 from engine.redis.store.store_access import StoreAccess
 from engine.redis.store.task_frames import TaskFrame
 from engine.redis.store.task_sender import TaskSender
-from engine.sansio import NEVER, Event, LinkChanged, Nanos, Ready, Send, peer
+from engine.sansio import NEVER, Event, Link, LinkChanged, Nanos, Ready, Send, control, peer
 from engine.testing.simulations.kv.simulated_replica import KvNode, StoreGroup
 from engine.testing.simulator.mutation import Patch, apply_patches
 
@@ -34,16 +34,15 @@ class _Dialer:
 
     wake_at = None
 
-    def __init__(self, gateway: SimulatedGateway, server: str) -> None:
-        self._gateway, self._server = gateway, server
-        gateway.dialed.append(server)
+    def __init__(self, gateway: SimulatedGateway, link: Link) -> None:
+        self._gateway, self._link = gateway, link
 
     def send(self, message: object) -> bool:
         messages = [message]
         if type(message) is ClientRequests and not self._gateway.store.is_sharded:
             messages = [ClientRequest(message.mode, frame) for frame in message.frames]
-        self._gateway.sends += [Send(peer(self._server), one) for one in messages]
-        return self._server in self._gateway.connected
+        self._gateway.sends += [Send(self._link, one) for one in messages]
+        return self._link.principal in self._gateway.connected
 
     def poll(self) -> list[Event]:
         events, self._gateway.events = self._gateway.events, []
@@ -85,6 +84,7 @@ class SimulatedGateway:
             # Without renewals, a client that does not read looks to the leader like a dead gateway.
             Patch(cast("type", task_sessions), "RENEW_AFTER", lambda _: NEVER),
             Patch(cast("type", group_connections), "ReconnectingDialer", lambda _: self._dial),
+            Patch(cast("type", group_connections), "ControlDialer", lambda _: self._dial_control),
             Patch(TaskSender, "_on_wait_done", lambda old: partialmethod(_observe_cancel, old)),
         )
         replica: Any = self
@@ -123,7 +123,11 @@ class SimulatedGateway:
         return {member: name for name, member in self._group.member_ids.items()}
 
     def _dial(self, server: str, **_: object) -> _Dialer:
-        return _Dialer(self, server)
+        self.dialed.append(server)
+        return _Dialer(self, peer(server))
+
+    def _dial_control(self, server: str, **_: object) -> _Dialer:
+        return _Dialer(self, control(server))
 
     # --- the core ---------------------------------------------------------------------------------
 
