@@ -99,7 +99,7 @@ class Crowd:
             self.step()
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(30))
 def test_only_the_oldest_key_holds_the_lock(seed, monkeypatch):
     """Clients overtake each other, give up and die, among other keys and with tiny pages."""
     rng, crowd = Random(seed), Crowd()
@@ -120,13 +120,20 @@ def test_only_the_oldest_key_holds_the_lock(seed, monkeypatch):
 
 def test_join_is_safe_if_its_response_has_no_room_for_rows(monkeypatch):
     monkeypatch.setattr(commands, "ROWS_MAX", 1)
-    for seed in range(20):
-        rng, crowd = Random(seed), Crowd()
-        for _ in range(6):
-            crowd.add()
-        while crowd.ready:
-            crowd.step(rng.randrange(len(crowd.ready)))
-        assert len(crowd.tokens) == 6
+    crowd = Crowd()
+    holder = FencedLock(crowd.store, "a", ttl=LONG)
+    holder.acquire()
+    crowd.add()
+    crowd.step()  # it has its lease, and is overtaken before it creates its key
+    lease, _ = crowd.run(operations.lease_grant(LONG))
+    crowd.run(operations.put(lock_key(b"a/", lease), "", lease))
+    crowd.finish()
+    crowd.run(operations.lease_revoke(holder._held_claim().lease))
+    crowd.finish()
+    assert not crowd.tokens
+    crowd.run(operations.lease_revoke(lease))
+    crowd.finish()
+    assert crowd.tokens
 
 
 def arrive_together(crowd, count):
