@@ -48,10 +48,8 @@ def command[Method: Callable[..., Any]](method: Method) -> Method:
     No value may contain itself.
 
     A `datetime` or `time` keeps its zone if that is a `ZoneInfo`, a `datetime.timezone`, a zone of
-    pytz, or dateutil's `gettz(NAME)`, `tzutc` or `tzoffset`. In any other zone, such as `tzlocal`
-    or your own subclass of `tzinfo`, it keeps only its offset from UTC, and a warning is issued. A
-    `time` in a zone of pytz or dateutil whose offset depends on the date has no offset, and becomes
-    naive.
+    pytz, or dateutil's `gettz(NAME)`, `tzutc` or `tzoffset`. A time in any other zone, such as
+    `tzlocal` or your own subclass of `tzinfo`, is not supported: convert it with `astimezone`.
     """
     return _mark(method, COMMAND)
 
@@ -109,7 +107,7 @@ class ReplicatedClass:
         if not isinstance(cls, type):
             raise UsageError(f"{cls!r:.60} is not a class: give the class itself, such as Counter.")
         self.cls, self.name, self.codec = cls, cls.__qualname__, ValueCodec(cls.__module__)
-        self.checksum_codec = ValueCodec(cls.__module__, keeps_zones=False)
+        self.checksum_codec = ValueCodec(cls.__module__, is_lossless=False)
         self.argument_codec = ValueCodec(cls.__module__, converts_numpy=True)
         self.methods = marked_methods(cls)
         for name, kind in self.methods.items():
@@ -135,16 +133,17 @@ class ReplicatedClass:
                 f"{self.name}() failed{self.place_of(error)} with {error!r}: a replicated class "
                 "is a plain class that can be created without arguments."
             ) from None
-        if problem := self.state_problem(instance):
+        # What only the checksums can encode prevents just snapshots, so that stored logs open.
+        if problem := self.state_problem(instance, self.checksum_codec):
             raise UsageError(f"{self.name}() cannot be saved: {problem}.")
         return instance
 
-    def state_problem(self, instance: Any) -> str:
+    def state_problem(self, instance: Any, codec: ValueCodec | None = None) -> str:
         """Return a message that names the first attribute of an object that cannot be encoded; ""
         if all can."""
         for name, value in attributes_of(instance).items():
             try:
-                self.codec.save(value)
+                (codec or self.codec).save(value)
             except UnsupportedValue as error:
                 return f"self.{name} has {error}"
         return ""

@@ -23,6 +23,7 @@ from engine.record import Record
 _FUNCTIONS = ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda
 _EXITS = ast.Return, ast.Raise, ast.Yield, ast.YieldFrom
 _LOG_CALLS = {"print", "debug", "info", "warning", "error", "exception", "critical", "log"}
+_FORMAT_CALLS = {"str", "repr", "format", "round", "int", "float", "dict"}
 _SCALAR_CALLS = {"len", "bool", "str", "repr", "any", "all", "join", "index", "count", "translate"}
 """Names of functions and methods that only read a container, and whose result contains none of its
 items."""
@@ -33,6 +34,7 @@ _COPYING_CALLS = {
 }
 """Names of functions and methods that only read a container, but whose result may contain its
 items."""
+_READS = _SCALAR_CALLS | _COPYING_CALLS
 
 
 class _Build(Record):
@@ -67,6 +69,15 @@ class UserCode:
         if not uses:
             return False
         return (depth == 0 and all(map(self._is_count, uses))) or self._is_lazy(name, uses, depth)
+
+    def only_seeds(self, name: str, is_attribute: bool) -> bool:
+        """Return whether no function but `__init__` uses the variable `name`. `self.name` is no use
+        of a global variable, nor of an attribute that `__init__` hides by assigning to it."""
+        uses = [(use, self._function_of(use)) for use in self._mentions(name)]
+        early = [use for use, function in uses if getattr(function, "name", "") == "__init__"]
+        is_hidden = not is_attribute or any(_is_of_self(use) and _is_written(use) for use in early)
+        later = [use for use, function in uses if function and use not in early]
+        return all(is_hidden and _is_of_self(use) for use in later)
 
     # --- syntax trees -----------------------------------------------------------------------------
 
@@ -103,12 +114,34 @@ class UserCode:
     def _is_count(self, use: ast.AST) -> bool:
         """Return whether a use of a variable is only an augmented assignment such as `+=`, or part
         of a call that prints or logs."""
-        match next((one for one in self._ancestors(use) if isinstance(one, ast.stmt)), None):
+        around = [*takewhile(lambda one: not isinstance(one, ast.stmt), self._ancestors(use))]
+        match self._parents[around[-1]]:
             case ast.AugAssign(target=target):
                 return target is use
-            case ast.Expr(ast.Call(func=function)):
-                return _name_of(function) in _LOG_CALLS and "self" not in _variables([function])
+            case ast.Expr(ast.Call(func=function, keywords=keywords) as call):
+                files = {_name_of(one.value) for one in keywords if one.arg in ("file", None)}
+                inner = [one for one in around[:-1] if isinstance(one, ast.Call | ast.NamedExpr)]
+                return (
+                    self._is_library_call(call, _LOG_CALLS)
+                    and "self" not in _variables([function])
+                    and files <= {"stdout", "stderr"}
+                    and all(self._is_library_call(one, _FORMAT_CALLS) for one in inner)
+                )
         return False
+
+    def _is_library_call(self, call: ast.AST, names: set[str]) -> bool:
+        """Return whether a node calls one of `names`, and the user's code gives that name no
+        meaning of its own."""
+        if not isinstance(call, ast.Call) or (name := _name_of(call.func)) not in names:
+            return False
+        for node in self._nodes_near(name):
+            if isinstance(node, ast.FunctionDef) and node.name == name:
+                is_method = isinstance(self._parents[node], ast.ClassDef)
+                if isinstance(call.func, ast.Attribute) or not is_method:
+                    return False
+            elif type(node) is type(call.func) and _name_of(node) == name and _is_written(node):
+                return False
+        return True
 
     # --- blocks that build a variable -------------------------------------------------------------
 
@@ -255,7 +288,7 @@ class UserCode:
                 return _result_of(call, depth)
             case ast.Subscript():
                 return [(parent, depth - 1)]
-            case ast.Call() if node in parent.args:
+            case ast.Call() if node in parent.args and self._is_library_call(parent, _READS):
                 return _result_of(parent, depth)
             case ast.For(target=target) | ast.comprehension(target=target) if function:
                 return [(use, depth - 1) for use in self._loads(function, _variables([target]))]
@@ -324,6 +357,10 @@ def _name_of(node: ast.AST) -> str:
         case ast.Subscript(ast.Call(ast.Name("globals" | "vars")), ast.Constant(text)):
             return str(text)
     return ""
+
+
+def _is_of_self(node: ast.AST) -> bool:
+    return isinstance(node, ast.Attribute) and _name_of(node.value) == "self"
 
 
 def _is_written(node: ast.AST) -> bool:

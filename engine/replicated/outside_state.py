@@ -2,13 +2,13 @@
 so is neither saved in snapshots nor restored by the linearizability checker.
 
 That state consists of global variables, attributes of classes and of enum members, default
-factories of dataclasses, and the defaults, closures and attributes of functions. Objects of
-libraries, such as loggers, locks and the caches of `functools`, count as constants. Variables that
-`engine.replicated.harmless_variables` recognizes may change.
+factories of dataclasses, and the defaults, closures and attributes of functions. Variables
+that `engine.replicated.harmless_variables` recognizes may change.
 
-The check looks into containers, bound methods, `functools.partial`, iterators, queues, random
-generators and buffers. It reads all variables at each snapshot, and after the first, second,
-fourth, eighth… call of each command.
+The check looks into containers, data frames, bound methods, `functools.partial`, iterators, queues,
+random generators and buffers. Of other objects of libraries, such as loggers, locks and the caches
+of `functools`, it notices only that they were replaced. It reads all variables at each snapshot,
+and after the first, second, fourth, eighth… call of each command.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from __future__ import annotations
 import linecache
 import re
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
 from types import FunctionType, ModuleType
@@ -27,14 +27,17 @@ from engine.kernels.checksum import crc32c
 from engine.python_source import read_python
 from engine.replicated.definition import ReplicatedClass
 from engine.replicated.harmless_variables import UserCode
-from engine.replicated.reachable_state import ReachableState, uncached_attributes
-from engine.replicated.values import ATOMS, is_own_module
+from engine.replicated.reachable_state import ReachableState
+from engine.replicated.values import ATOMS, is_own_module, uncached_attributes
 
 CACHES = "__caches__"
 """Name of an optional variable in the user's module. It lists the variables that are only caches,
 so that changes to them do not prevent snapshots."""
 ADVICE = "keep that state in self, as plain values such as an int for a counter"
-_CACHE_NAME = re.compile(r"cache[sd]?(?![a-z])|(?<![a-z])memo(i[sz]ed?)?(?![a-z])", re.IGNORECASE)
+_DEFAULT = "the default value of"
+_SPECIAL_NAME = re.compile(r"\b_(?:\w*_)?\b")
+"""Pattern of the names under which Python and `enum` keep their own data, such as `__spec__`. Such
+a variable is the user's only if the user's source mentions it."""
 
 Variable = tuple[str, str, Any]
 """Variable in the user's code: its kind in words (such as "the global variable"), its name, and its
@@ -45,8 +48,8 @@ class OutsideState:
     """Detects changes to the variables of the user's modules, which a snapshot of the replicated
     object would lose.
 
-    Variables whose values are among the object's own `attributes` are ignored, since the snapshot
-    has them. `size` is the number of bytes that the last check has read.
+    A variable whose value is among the object's own `attributes` is ignored if only `__init__` uses
+    it, since the snapshot has that value. `size` counts the bytes that the last check has read.
     """
 
     def __init__(self, definition: ReplicatedClass, attributes: Iterable[Any] = ()) -> None:
@@ -55,11 +58,16 @@ class OutsideState:
         self._initial: dict[str, dict[str, int]] = {}
         """Checksum of each variable when it was first seen, by module and by the variable's
         description."""
+        self._first_values: dict[str, list[Variable]] = {}
+        """Variables of each module when it was first seen. Keeping them prevents a later value from
+        getting the same address, and so the same checksum."""
         self._is_own: dict[str, bool] = {}
         self._sources: dict[str, str] = {}
         """Source text of each of the user's modules. It is read early, since the user may edit the
         files while the replica runs."""
-        self._verdicts: dict[tuple[str, int], bool] = {}
+        self._special_names: dict[str, set[str]] = {}
+        """Matches of `_SPECIAL_NAME` in the source of each module."""
+        self._verdicts: dict[tuple[str, object], bool] = {}
         self.size = 0
         self.changes()
 
@@ -69,6 +77,7 @@ class OutsideState:
         modules, self.size = self._own_modules(), 0
         for name in modules.keys() - self._sources.keys():
             self._sources[name] = _source_of(modules[name])
+            self._special_names[name] = {*_SPECIAL_NAME.findall(self._sources[name])}
             self._verdicts.clear()
         return [one for name, module in modules.items() for one in self._changes_in(name, module)]
 
@@ -87,23 +96,30 @@ class OutsideState:
         caches = {caches} if isinstance(caches, str) else {*caches}
 
         def is_cache(name: str) -> bool:
-            last = name.rpartition(".")[2]
-            return bool({name, last} & caches or _CACHE_NAME.search(last))
+            return bool({name, name.rpartition(".")[2]} & caches)
+
+        def variables_in(owner: Any, kind: str, prefix: str) -> Iterator[Variable]:
+            for one in _variables(owner, kind, prefix, set(), self._home):
+                last = one[1].rpartition(".")[2]
+                if not last[:1] == last[-1:] == "_" or last in self._special_names[module_name]:
+                    yield one
 
         def variables_of(function: FunctionType) -> list[tuple[str, Any]]:
             prefix = f"{function.__qualname__}."
-            return [one[1:] for one in _variables(function, "", prefix, set(), self._home)]
+            return [one[1:] for one in variables_in(function, "", prefix)]
 
-        variables = [*_variables(module, "the global variable", "", set(), self._home)]
-        ignored = {*self._saved, *[id(value) for _, name, value in variables if is_cache(name)]}
+        variables = [*variables_in(module, "the global variable", "")]
+        shared = [one for one in variables if id(one[2]) in self._saved]
+        ignored = self._saved.keys() - {id(one[2]) for one in shared if not self._only_seeds(one)}
+        ignored |= {id(value) for _, name, value in variables if is_cache(name)}
         state = ReachableState(self._definition, ignored, is_cache, variables_of)
         for kind, name, value in variables:
-            if is_cache(name) or id(value) in self._saved:
+            if is_cache(name) or (id(value) in self._saved and id(value) in ignored):
                 continue
-            if (checksum := state.checksum(value)) is not None:
-                key = f"{kind} {name}"
-                found[key] = crc32c(b"%d" % checksum, found.get(key, 0))
+            key = f"{kind} {name}"
+            found[key] = crc32c(b"%d" % state.checksum(value), found.get(key, 0))
         self.size += state.size
+        self._first_values.setdefault(module_name, variables)
         initial = self._initial.setdefault(module_name, found)
         differing = {key for key in found if initial.get(key) != found[key]}
         changed = [
@@ -114,15 +130,27 @@ class OutsideState:
         ]
         return list(dict.fromkeys(changed))
 
+    def _only_seeds(self, variable: Variable) -> bool:
+        """Return whether a variable serves only to give an attribute its first value. A snapshot
+        separates the two, so any other use would read or change a stale copy."""
+        kind, name, _ = variable
+        function, _, last = name.rpartition(".")
+        if kind == _DEFAULT:
+            return function.endswith(".__init__")
+        return self._verdict(last, kind, lambda code: code.only_seeds(last, bool(function)))
+
     def _is_harmless(self, name: str, depth: int | None) -> bool:
         if depth is None:
             return False
-        if (name, depth) not in self._verdicts:
+        return self._verdict(name, depth, lambda code: code.is_harmless(name, depth))
+
+    def _verdict(self, name: str, question: object, analyze: Callable[[UserCode], bool]) -> bool:
+        if (name, question) not in self._verdicts:
             try:
-                self._verdicts[name, depth] = UserCode(self._sources).is_harmless(name, depth)
+                self._verdicts[name, question] = analyze(UserCode(self._sources))
             except SyntaxError, ValueError, RecursionError:  # a file is not the imported source
-                self._verdicts[name, depth] = False
-        return self._verdicts[name, depth]
+                self._verdicts[name, question] = False
+        return self._verdicts[name, question]
 
 
 def _source_of(module: ModuleType) -> str:
@@ -152,7 +180,7 @@ def _variables(owner: Any, kind: str, prefix: str, seen: set[int], home: str) ->
                 seen.add(id(value))
                 inner = "the class attribute" if is_class else "the function attribute"
                 yield from _variables(value, inner, f"{value.__qualname__}.", seen, home)
-        elif not name[:1] == name[-1:] == "_" and not issubclass(type(value), ModuleType):
+        elif not issubclass(type(value), ModuleType):
             yield what, prefix + name, value
 
 
@@ -162,8 +190,7 @@ def _class_variables(cls: type) -> Iterator[Variable]:
     if issubclass(cls, Enum):
         for member in cls.__members__.values():
             for name, value in [("value", member._value_), *uncached_attributes(member)]:
-                if not name[:1] == name[-1:] == "_":
-                    yield "the attribute", f"{member._name_}.{name}", value
+                yield "the attribute", f"{member._name_}.{name}", value
 
 
 def _function_variables(function: FunctionType) -> Iterator[Variable]:
@@ -171,7 +198,7 @@ def _function_variables(function: FunctionType) -> Iterator[Variable]:
     positional = reversed(code.co_varnames[: code.co_argcount])
     defaults = dict(zip(positional, reversed(function.__defaults__ or ()), strict=False))
     for name, value in (defaults | (function.__kwdefaults__ or {})).items():
-        yield "the default value of", name, value
+        yield _DEFAULT, name, value
     # The closure of a library's decorator is no state of the user.
     is_own = function.__globals__.get("__name__") == function.__module__
     for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):

@@ -10,11 +10,18 @@ from __future__ import annotations
 
 import random
 import sys
-from collections import ChainMap, Counter, OrderedDict, UserDict, UserList, defaultdict, deque
-from collections.abc import Callable, Container, Iterable
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import (
+    Callable,
+    Container,
+    Iterable,
+    MutableMapping,
+    MutableSequence,
+    MutableSet,
+)
 from contextlib import suppress
 from enum import Enum
-from functools import cached_property, partial, partialmethod
+from functools import partial, partialmethod
 from gc import get_referents
 from io import BytesIO, StringIO
 from itertools import chain, count
@@ -33,7 +40,7 @@ from typing import Any
 
 from engine.kernels.checksum import crc32c
 from engine.replicated.definition import ReplicatedClass
-from engine.replicated.values import ATOMS, UnsupportedValue, attributes_of, is_own_module
+from engine.replicated.values import ATOMS, UnsupportedValue, is_own_module, uncached_attributes
 
 READ_ONLY_BYTES_MAX = 1 << 12
 """A read-only buffer larger than this is assumed to be constant, and is not read for the
@@ -52,7 +59,18 @@ _PLAIN_MODULES = {
 by themselves. So all attributes of a user's subclass can be checked for changes."""
 _ITERATOR_MODULES = ("builtins", "itertools", "collections", "_collections", "array")
 _VIEWS: tuple[type, ...] = (MappingProxyType, type({}.keys()), type({}.values()), type({}.items()))
-_NAMESPACES = SimpleNamespace, UserDict, UserList, ChainMap
+_COLLECTIONS = MutableMapping, MutableSequence, MutableSet
+
+
+def _frame_parts(frame: Any) -> list[Any]:
+    """Return hashes of the rows and the labels of a `DataFrame` or a `Series`."""
+    hashes = sys.modules["pandas"].util.hash_pandas_object
+    try:
+        rows = hashes(frame)
+    except TypeError:  # a cell has a list, for example
+        rows = hashes(frame.map(repr))
+    return [one.to_numpy().tobytes() for one in (rows, hashes(frame.axes[-1]))]
+
 
 _CONTENTS: dict[Any, Callable[[Any], Iterable[Any]]] = {
     OrderedDict: lambda mapping: chain.from_iterable(OrderedDict.items(mapping)),
@@ -71,6 +89,7 @@ _CONTENTS: dict[Any, Callable[[Any], Iterable[Any]]] = {
     random.Random: random.Random.getstate,
     "queue.Queue": lambda queue: [queue.queue],
     "_queue.SimpleQueue": lambda queue: [queue.qsize()],
+    "pandas.core.generic.NDFrame": _frame_parts,
     "argparse.Namespace": lambda namespace: [vars(namespace)],
     "_hashlib.HASH": lambda hasher: [hasher.digest()],
     "numpy.random._generator.Generator": lambda generator: [generator.bit_generator],
@@ -103,9 +122,9 @@ class ReachableState:
         self._kinds: dict[type, tuple[Callable[[Any], Iterable[Any]] | None, bool]] = {}
         self.size = 0
 
-    def checksum(self, root: Any) -> int | None:
-        """Return a checksum of everything that is reachable from a value; None if the value itself
-        is an object whose state cannot be read, such as a logger."""
+    def checksum(self, root: Any) -> int:
+        """Return a checksum of everything that is reachable from a value. Of an object whose state
+        cannot be read, such as a logger, it covers only the identity."""
         with suppress(UnsupportedValue):  # this is much faster
             return self._add(self._codec.save(root), 0)
         checksum, pending, seen = 0, [root], dict[int, tuple[int, Any]]()
@@ -117,8 +136,6 @@ class ReachableState:
                 seen[id(value)] = len(seen), value
                 row = [one if type(one) in ATOMS else () for one in parts]
                 pending += [one for one in parts if type(one) not in ATOMS]
-            elif value is root:
-                return None
             else:
                 row = self._constant(value)
             checksum = self._add(self._codec.pack_tree(row), checksum)
@@ -189,7 +206,9 @@ class ReachableState:
 
     def _has_plain_attributes(self, kind: type) -> bool:
         home = self._cls.__module__
-        if not issubclass(kind, _NAMESPACES) and not is_own_module(kind.__module__, home):
+        if issubclass(kind, _COLLECTIONS) and _reader_of(kind) is None:  # also of a library
+            return kind.__dictoffset__ != 0 or hasattr(kind, "__slots__")
+        if not issubclass(kind, SimpleNamespace) and not is_own_module(kind.__module__, home):
             return self._codec.is_object_type(kind)
         modules = {base.__module__ for base in kind.__mro__} - _PLAIN_MODULES
         return all(is_own_module(name, home) for name in modules)
@@ -208,12 +227,6 @@ class ReachableState:
                 return None
             data = view.cast("B") if view.c_contiguous and view.nbytes else view.tobytes()
             return [self._add(data, 0), *(view.shape or ())]
-
-
-def uncached_attributes(value: Any) -> list[tuple[str, Any]]:
-    """Return the attributes of an object, without the values of `cached_property`."""
-    kind, members = type(value), attributes_of(value).items()
-    return [one for one in members if type(getattr(kind, one[0], None)) is not cached_property]
 
 
 def _is_frozen(value: Any) -> bool:

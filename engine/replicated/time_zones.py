@@ -25,7 +25,7 @@ def is_foreign(zone: Any) -> bool:
     module nor a `ZoneInfo` with a key. Zones of pytz and dateutil are examples."""
     if zone is None or type(zone).__module__ == "datetime":
         return False
-    return type(zone).__module__ != "zoneinfo" or not zone.key
+    return not (any(base.__module__ == "zoneinfo" for base in type(zone).__mro__) and zone.key)
 
 
 def name_of_zone(zone: Any) -> str:

@@ -32,11 +32,10 @@ Worked example: `(1, "a")` is 93 c7 00 05 01 a1 61.
 from __future__ import annotations
 
 import sys
-import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum, Flag, IntEnum
-from functools import cache, cmp_to_key, partial, reduce
+from functools import cache, cached_property, cmp_to_key, partial, reduce
 from gc import get_referents
 from importlib import import_module
 from itertools import chain
@@ -132,18 +131,15 @@ def _named_zone(moment: Any) -> list[Any]:
 
 def _foreign_zone(moment: Any) -> list[Any]:
     """Encode a `datetime` or `time` in a zone of pytz or dateutil as two items: a copy in a
-    fixed-offset `timezone` that is named after the real zone, and the offset from UTC. If the real
-    zone cannot be found again by name, or gives no offset, issue a warning and return an empty
-    list."""
-    name, offset = time_zones.name_of_zone(moment.tzinfo), moment.utcoffset()
-    if not name or offset is None:
-        kept = "loses its zone" if offset is None else "keeps only its offset from UTC"
-        warnings.warn(
-            f"A {type(moment).__name__} in a zone of type {type(moment.tzinfo).__name__} {kept} "
-            "in a replicated class: use zoneinfo.ZoneInfo to keep the zone's rules.",
-            stacklevel=1,  # so it appears once, and not for each caller
+    fixed-offset `timezone` that is named after the real zone, and the offset from UTC. Raises
+    UnsupportedValue if the real zone cannot be found again by name."""
+    if not (name := time_zones.name_of_zone(moment.tzinfo)):
+        raise UnsupportedValue(
+            f"a {type(moment).__name__} in a zone of type {type(moment.tzinfo).__name__}, which "
+            "has no name (use a zoneinfo.ZoneInfo, or datetime.UTC)"
         )
-        return []
+    # A `time` has no offset if that depends on the date.
+    offset = moment.utcoffset() or import_module("datetime").timedelta()
     carrier = import_module("datetime").timezone(offset, ZONE_MARK + name)
     return [moment.replace(tzinfo=carrier), offset]
 
@@ -264,6 +260,12 @@ def attributes_of(value: Any) -> dict[str, Any]:
     return found
 
 
+def uncached_attributes(value: Any) -> list[tuple[str, Any]]:
+    """Return the attributes of an object, without the values of `cached_property`."""
+    kind, members = type(value), attributes_of(value).items()
+    return [one for one in members if type(getattr(kind, one[0], None)) is not cached_property]
+
+
 def set_attributes(target: Any, attributes: dict[str, Any]) -> Any:
     """Set attributes without calling the object's own code, and return the object."""
     slots = _slots(type(target))  # type: ignore[arg-type]
@@ -368,15 +370,15 @@ class ValueCodec:
     """Encoder and decoder for the values of a replicated class, which is defined in the module
     named `home`. Its methods raise UnsupportedValue.
 
-    If `keeps_zones` is False, zones of pytz and dateutil are encoded as plain offsets; checksums
-    use this form, on which stored digests depend. With `converts_numpy`, NumPy scalars are encoded
-    as the corresponding Python values.
+    If `is_lossless` is False, foreign time zones are encoded as plain offsets, and a named tuple as
+    its fields alone; checksums use this form, on which stored digests depend. With
+    `converts_numpy`, NumPy scalars are encoded as the corresponding Python values.
     """
 
     def __init__(
-        self, home: str, *, keeps_zones: bool = True, converts_numpy: bool = False
+        self, home: str, *, is_lossless: bool = True, converts_numpy: bool = False
     ) -> None:
-        self._home, self._keeps_zones, self._converts_numpy = home, keeps_zones, converts_numpy
+        self._home, self._is_lossless, self._converts_numpy = home, is_lossless, converts_numpy
         self._roles: dict[type, int] = {}
         self._names: dict[Any, tuple[str, str]] = {}
         self._converters: dict[type, Callable[[Any], Any]] = {}
@@ -573,7 +575,7 @@ class ValueCodec:
             return lambda value: [_LIBRARY_TAG, name, *items(value)]
         if self.is_object_type(kind):
             head = _OBJECT, *self.name_of(kind)
-            fields = methodcaller("_asdict") if issubclass(kind, tuple) else attributes_of
+            fields = self._fields_of if issubclass(kind, tuple) else attributes_of
             return lambda value: [*head, *_flat(fields(value))]
         if issubclass(kind, Enum):
             return lambda value: [_MEMBER, *self.name_of(kind), *_member_items(value)]
@@ -587,10 +589,18 @@ class ValueCodec:
         name = name.removeprefix("builtins.").removeprefix(f"{self._home}.")
         raise UnsupportedValue(f"a value of type {name}, which is not supported{advice}")
 
+    def _fields_of(self, value: Any) -> Any:
+        """Return the fields of a named tuple, which must be all its state."""
+        if self._is_lossless and hasattr(value, "__dict__"):
+            for name, _ in uncached_attributes(value):
+                kind = type(value).__qualname__
+                raise UnsupportedValue(f"a {kind} with the attribute {name}, which is not a field")
+        return value._asdict()
+
     def _convert_time(self, name: str, value: Any) -> Any:
         """Convert a `datetime` or a `time` for msgpack. Their extension types can name only a
         `ZoneInfo`, so a time in another named zone becomes a tagged list."""
-        is_foreign = self._keeps_zones and time_zones.is_foreign(value.tzinfo)
+        is_foreign = self._is_lossless and time_zones.is_foreign(value.tzinfo)
         parts = _foreign_zone(value) if is_foreign else _named_zone(value)
         return [_LIBRARY_TAG, name, *parts] if parts else shuffle_values.to_extension(value)
 

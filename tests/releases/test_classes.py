@@ -18,6 +18,7 @@ from engine.kv.admin.cluster_control import current_leader
 from engine.kv.cluster_config import load_cluster
 from engine.replica.client import AdminClient
 from engine.replicated import connect
+from engine.replicated.calls import MethodFailed
 from engine.replicated.definition import load_class
 
 pytz = import_or_skip("pytz", "test-extras")
@@ -66,10 +67,10 @@ class App:
 class Group:
     """Three replicas that the previous release has started, and a client of this release."""
 
-    def __init__(self, installation, folder):
+    def __init__(self, installation, folder, source=SOURCE):
         self.installation, self.folder = installation, folder / "data"
         path = folder / f"app_{folder.name}.py"
-        path.write_text(SOURCE)
+        path.write_text(source)
         self.name = f"{path}:App"
         self.cls = load_class(self.name).cls
         ran = engine("raft", "up", self.name, "--dir", str(self.folder), "--detach")
@@ -143,3 +144,49 @@ def test_rolling_upgrade_neither_halts_nor_repairs(group):
         assert app.state() == 12
     assert group.figures("halted") == group.figures("repairs") == [0, 0, 0]
     assert "differs" not in "".join(log.read_text() for log in group.folder.glob("?.log"))
+
+
+LOSSY = """
+from datetime import datetime, time
+
+import pytz
+from dateutil import tz
+
+from engine.replicated import command, query
+
+cache = {}
+
+
+class App:
+    def __init__(self):
+        self.value = datetime(2030, 1, 1, tzinfo=tz.tzstr("EST5EDT"))
+
+    @command
+    def stamp(self):
+        cache[len(cache)] = 1
+        return self.value
+
+    @command
+    def opening(self):
+        return time(9, tzinfo=pytz.timezone("Europe/Berlin"))
+
+    @query
+    def state(self):
+        return len(cache)
+"""
+"""A class of which the previous release loses a zone and a variable in its snapshots."""
+
+
+def test_log_of_a_class_with_lossy_snapshots_opens(installation, tmp_path, monkeypatch):
+    import_or_skip("dateutil", "test-extras")
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    group = Group(installation, tmp_path, LOSSY)
+    with connect(group.cls, group.folder, timeout=WATCHDOG) as app:
+        assert (app.stamp().year, app.opening().tzinfo) == (2030, None)
+        group.upgrade(1)
+        group.elect(1)
+        with pytest.raises(MethodFailed, match="zone of type tzstr"):
+            app.stamp()
+        assert (app.state(), app.opening().tzinfo is None) == (2, False)
+        group.wait_until_equal()
+    assert group.figures("halted") == group.figures("repairs") == [0, 0, 0]

@@ -91,6 +91,10 @@ STATE = {
     "duplicate": ("{}", "if word in KEPT: return False\nKEPT[word] = 1\nreturn True", BY_KEY),
     "constant guard": (0, "if not IS_KEPT: KEPT += 1\nreturn KEPT", BY_KEY),
     "counter": (0, "KEPT += 1; return KEPT", BY_KEY),
+    "counter in an argument": (0, "pass", "KEPT += 1; print(self.__dict__.update(n=KEPT))"),
+    "counter in a file": (0, "pass", "KEPT += 1; print(KEPT, file=word and None)"),
+    "own log": (0, "pass", "def log(n): self.n = n\nKEPT += 1; log(KEPT)"),
+    "own index": (None, lazy("[]"), "def index(all): all.append(word)\nindex(kept_value())"),
     "counter in self": (0, "pass", "self.log = [].append; KEPT += 1; self.log(KEPT)"),
 }
 

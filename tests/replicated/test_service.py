@@ -103,6 +103,23 @@ def test_arrays_and_generators_of_numpy_are_watched(monkeypatch):
     assert outside.changes() == [f"the global variable {name}" for name in values]
 
 
+def test_data_frames_are_watched(monkeypatch):
+    pandas = import_or_skip("pandas", "test-extras")
+    values = {
+        "numbers": pandas.DataFrame({"a": [1]}),
+        "lists": pandas.DataFrame({"a": [[1]]}),
+        "series": pandas.Series([1]),
+    }
+    for name, value in {**values, "constant": pandas.DataFrame({"a": ["b"]})}.items():
+        monkeypatch.setattr(examples, name, value, raising=False)
+    outside = OutsideState(load_class(f"{CLASSES}:Box"))
+    examples.constant["a"].sum()
+    assert outside.changes() == []
+    examples.numbers.loc[0, "a"] = examples.series[0] = 2
+    examples.lists.loc[0, "a"].append(2)
+    assert outside.changes() == [f"the global variable {name}" for name in values]
+
+
 def test_client_and_its_methods_survive_pickle(box, box_folder):
     async def calls():
         async with connect_async(examples.Box, box_folder, timeout=WATCHDOG) as client:

@@ -1,12 +1,13 @@
-"""Times keep the zones of pytz and dateutil, or else their offsets."""
+"""Times keep the zones of pytz and dateutil, or are refused."""
 
 from datetime import datetime, time, timedelta, tzinfo
+from zoneinfo import ZoneInfo
 
 import pytest
 from support import import_or_skip
 
 from engine.replicated.time_zones import zone_named
-from engine.replicated.values import ValueCodec
+from engine.replicated.values import UnsupportedValue, ValueCodec
 
 pytz, tz = import_or_skip("pytz", "test-extras"), import_or_skip("dateutil.tz", "test-extras")
 codec = ValueCodec(__name__)
@@ -20,6 +21,7 @@ TIMES = [
     datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=tz.gettz("Europe/Berlin")),
     *[time(1, tzinfo=tz.tzoffset(name, 90)) for name in ("a b", None)],
     *[time(1, tzinfo=zone) for zone in (tz.UTC, pytz.FixedOffset(-90))],
+    *[time(9, tzinfo=find("Europe/Berlin")) for find in (tz.gettz, pytz.timezone)],
 ]
 
 
@@ -38,6 +40,12 @@ def test_time_follows_the_rules_of_its_zone():
     assert (winter + timedelta(days=180)).utcoffset() == timedelta(hours=2)
 
 
+def test_subclass_of_zoneinfo_is_sent_by_its_key():
+    zone = type("Zone", (ZoneInfo,), {})("Europe/Berlin")
+    copy = codec.unpack(codec.pack(datetime(2030, 1, 1, tzinfo=zone)))
+    assert copy.tzinfo is ZoneInfo("Europe/Berlin")
+
+
 class India(tzinfo):
     def utcoffset(self, moment):
         return timedelta(minutes=330)
@@ -51,15 +59,13 @@ class India(tzinfo):
     [
         datetime(2030, 1, 1, tzinfo=India()),
         *[datetime(2030, 1, 1, tzinfo=zone) for zone in (tz.tzlocal(), tz.tzstr("EST5EDT"))],
-        *[time(9, tzinfo=find("Europe/Berlin")) for find in (tz.gettz, pytz.timezone)],
     ],
     ids=repr,
 )
-def test_time_in_another_zone_keeps_its_offset_with_a_warning(value):
-    for encode, decode in ((codec.pack, codec.unpack), (codec.save, codec.load)):
-        with pytest.warns(UserWarning, match="use zoneinfo"):
-            data = encode(value)
-        assert decode(data).isoformat() == value.isoformat()
+def test_time_in_another_zone_is_refused(value):
+    for encode in (codec.pack, codec.save):
+        with pytest.raises(UnsupportedValue, match=r"has no name \(use a zoneinfo"):
+            encode(value)
 
 
 @pytest.mark.parametrize("key", ["{}", "../{}", "No/Where"])

@@ -240,6 +240,10 @@ def app_that_runs(statement, tmp_path, ending=""):
         ("total += 1; return total", "the global variable total"),
         ("LIMITS['a'].append(2)", "the global variable LIMITS"),
         ("memory.append(lock)", "the global variable memory"),
+        ("rate_cache[1] = 2", "the global variable rate_cache"),
+        ("App.memo = 1", "the class attribute App.memo"),
+        ("App._last_ = 1", "the class attribute App._last_"),
+        ("pattern = re.compile(str(self.value))", "the global variable pattern"),
         ("next(ids)", "the global variable ids"),
         ("own['a'] = 1", "the default value of App.run.own"),
         ("with_default(1)", "the default value of with_default.seen"),
@@ -278,6 +282,8 @@ def test_state_outside_of_self_is_reported_and_keeps_snapshots_away(tmp_path, st
         ("[types.SimpleNamespace(n=0)]", "x[0].n += 1"),
         ("[Table()]", "x[0]['a'] = 1"),
         ("Table()", "x.n = 1"),
+        ("__import__('configparser').ConfigParser()", "x['a'] = {}"),
+        ("__import__('weakref').WeakValueDictionary()", "x['a'] = App"),
         ("ChainMap()", "x['a'] = 1"),
         ("ring()", "x.append(1)"),
         ("array.array('i', [0])", "x[0] += 1"),
@@ -327,7 +333,7 @@ class Order:
     [
         "self.value += LIMITS['a'][0]; self.items.append(1)",
         "log.setLevel(10); log.debug('a'); lock.acquire()",
-        "square(3); rate_cache[1] = 2; hits.append(1); pattern = re.compile('a')",
+        "square(3); hits.append(1)\n        if pattern is None: pattern = re.compile('a')",
         "hit(1); note('a'); random(); steps['a'](2); Ticket(5); Color.RED.label; ~Color.RED",
     ],
 )
@@ -335,6 +341,50 @@ def test_constants_loggers_and_caches_are_no_state(tmp_path, statement):
     replica = app_that_runs(statement, tmp_path)
     replica.call("run")
     replica.restart()
+
+
+SEEDED = """
+    SHARED = []
+
+    def __init__(self):
+        self.first, self.second, self.SEED = SEED, self.SHARED, 1
+
+SEED = []
+"""
+
+
+@pytest.mark.parametrize(
+    ("statement", "text"),
+    [
+        ("self.first.append(self.SEED); self.second.append(1)", ""),
+        ("SEED.append(1)", "the global variable SEED"),
+        ("self.first.append(1); return len(SEED)", "the global variable SEED"),
+        ("self.SHARED.append(1)", "the class attribute App.SHARED"),
+    ],
+)
+def test_variable_that_is_also_in_self_may_be_used_only_there(tmp_path, statement, text):
+    replica = app_that_runs(statement, tmp_path, SEEDED)
+    replica.call("run")
+    assert replica.machine.outside_problem.partition(" has changed")[0] == text
+
+
+ZONE = """
+import datetime
+
+class Local(datetime.tzinfo):
+    def utcoffset(self, moment):
+        return datetime.timedelta(hours=1)
+
+NOW = datetime.datetime(2030, 1, 1, tzinfo=Local())
+"""
+
+
+def test_time_in_a_zone_without_a_name_is_neither_returned_nor_saved(tmp_path):
+    replica = app_that_runs("self.items = NOW; return NOW", tmp_path, ZONE)
+    with pytest.raises(MethodFailed, match=r"result of App\.run has a datetime in a zone of type"):
+        replica.call("run")
+    with pytest.raises(SnapshotPostponed, match=r"self\.items has a datetime in a zone of type"):
+        replica.machine.snapshot_chunks()
 
 
 def test_snapshots_return_when_the_state_outside_of_self_is_removed(tmp_path):

@@ -260,11 +260,21 @@ def test_word_is_converted_to_its_annotation(text, hint, value):
         assert repr(from_text(text, hint)) == repr(value)
 
 
-def test_time_in_a_zone_of_an_own_class_keeps_its_offset():
-    moment = datetime(2030, 1, 1, tzinfo=Summer())
-    with pytest.warns(UserWarning, match="zone of type Summer keeps only its offset"):
-        copy = codec.unpack(codec.pack(moment))
-    assert (copy, copy.utcoffset()) == (moment, timedelta(hours=2))
+class Labelled(collections.namedtuple("Labelled", "x")):
+    pass
+
+
+def test_named_tuple_with_a_further_attribute_is_refused():
+    value = Labelled(1)
+    assert ValueCodec(__name__).save(value)
+    value.label = "lost"
+    with pytest.raises(UnsupportedValue, match="the attribute label, which is not a field"):
+        ValueCodec(__name__).save(value)
+
+
+def test_time_in_a_zone_of_an_own_class_is_refused():
+    with pytest.raises(UnsupportedValue, match="zone of type Summer, which has no name"):
+        codec.pack(datetime(2030, 1, 1, tzinfo=Summer()))
 
 
 def test_name_that_only_type_checkers_know_hides_no_other_annotation():
