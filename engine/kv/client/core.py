@@ -241,6 +241,10 @@ class ClientCore:
                 frame.stale = True
                 if frame.address != probe.address:
                     self._avoid(frame.address)
+                    if frame.address == cache.confirmed:
+                        cache.forget_leader()
+        if probe.is_forwarded and cache.forwards_until:
+            return  # one follower is enough
         if rejection is None and probe.mode != LOCAL and probe.address in cache.servers:
             cache.confirmed = probe.address
             cache.forwards_until = self.now + FORWARD_FOR if probe.is_forwarded else 0
@@ -253,9 +257,10 @@ class ClientCore:
             return probe == (frame.address, mode, frame.is_forwarded)
         if self._probes.silence(frame, self.now) >= UNREACHABLE_AFTER:
             cache.unreachable.add(frame.address)
-        elif rejection is not None:  # only the leader is known to be alive
+            return True
+        if rejection is not None:  # only the leader is known to be alive
             return mode == LOCAL and cache.addresses.get(rejection.leader) != frame.address
-        return True
+        return not probe.is_forwarded  # its replica leads
 
     def _on_session_expired(self, request: PendingRequest, answer: tuple[Any, ...]) -> None:
         """Handle the `answer` that the session of `request` has expired, which happens after a long

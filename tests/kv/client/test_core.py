@@ -21,7 +21,7 @@ from engine.kv.client.core import (
     ClientCore,
 )
 from engine.kv.client.pending_requests import PendingRequest
-from engine.kv.client.probes import PENDING_MAX
+from engine.kv.client.probes import PENDING_MAX, Probe
 from engine.kv.client.watches.watch_registry import CHECK_INTERVAL
 from engine.kv.messages import (
     LOCAL,
@@ -371,6 +371,18 @@ def test_forwarding_ends_when_the_leader_connects(client: ClientHarness) -> None
     client.answer(SERVERS[0], msgpack.unpackb(forwarded.request.frame)[0], OK)
     client.submit(put())
     assert [type(message) for _, message in client.step()] == [ClientRequest]
+
+
+def test_second_follower_that_could_forward_changes_nothing(client: ClientHarness) -> None:
+    client.learn_members()
+    client.step(LinkChanged(peer(SERVERS[2]), False))
+    (write,) = client.submit(put())
+    client.step()
+    client.reject(SERVERS[0], client.frame()[2][0], MEMBERS[SERVERS[2]])
+    client.answer(SERVERS[0], msgpack.unpackb(client.sent[0][1].request.frame)[0], OK)
+    later = client.core._probes.send(Probe(SERVERS[1], READ, True)).message.request
+    client.answer(SERVERS[1], msgpack.unpackb(later.frame)[0], OK)
+    assert (write.send_count, client.core.leader_cache.server) == (1, SERVERS[0])
 
 
 def prove_loss(client: ClientHarness) -> Nanos:
