@@ -88,7 +88,9 @@ class LiveRange(VisibleRange):
     """
 
     def __init__(self, state: StoreState, start: bytes, end: bytes | None) -> None:
-        VisibleRange.__init__(self, state.key_table, start, end, None)
+        self._table, self._hidden = state.key_table, None  # faster than the base constructor
+        self._first, self._last = self._table.positions(start, end)
+        self.count = self._last - self._first
         if state.may_have_expired_keys():
             is_short = self.count <= SHORT_RANGE_KEYS
             self._hidden = self._examine_keys(state) if is_short else _all_expired_keys(state)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from heapq import merge
+from itertools import filterfalse
 
 from engine.kv import commands
 from engine.kv.commands import Answer
@@ -16,7 +18,7 @@ from engine.kv.state.scans import Scan, TableChanges
 from engine.kv.state.store_state import Arguments, StoreState
 
 
-class PastRange:
+class ScanRange:
     """Keys that a range of `table` had before `changes`. Neither may change while it is used."""
 
     def __init__(
@@ -25,24 +27,33 @@ class PastRange:
         self._unchanged = VisibleRange(table, start, end, changes.hidden.records)
         self._old = VisibleRange(changes.old, start, end, None)
         self.count = self._unchanged.count + self._old.count
+        self.old = changes.old.records
+        """Former records of the keys that have changed."""
 
     def keys(self, *, reverse: bool = False) -> Iterator[bytes]:
         parts = [part.keys(part.count, reverse=reverse) for part in (self._unchanged, self._old)]
         return iter(merge(*parts, reverse=reverse))
 
 
-def changes_in_history(
-    state: StoreState, revision: int, start: bytes, end: bytes | None
-) -> TableChanges:
-    """Return the changes of a range since a revision. Raises Compacted."""
-    changes, records = TableChanges(), state.key_table.records
-    changed = changed_records(state, revision, start, end)
-    keys = sorted(changed)
-    hidden = [key for key in keys if key in records]
-    changes.hidden.records.extend(hidden, [b""] * len(hidden))
-    old = {key: record for key in keys if (record := changed[key]) is not None}
-    changes.old.records.extend(old, old.values())
-    return changes
+class HistoryRange:
+    """Keys that a range had at a revision within the event history, with the interface of
+    `ScanRange`. The constructor raises Compacted."""
+
+    def __init__(self, state: StoreState, revision: int, start: bytes, end: bytes | None) -> None:
+        self._table, self._changed = state.key_table, changed_records(state, revision, start, end)
+        self._first, self._last = self._table.positions(start, end)
+        self._hidden = list(filter(self._table.records.__contains__, self._changed))
+        self.old = {key: record for key, record in self._changed.items() if record is not None}
+        self.count = self._last - self._first - len(self._hidden) + len(self.old)
+
+    def keys(self, *, reverse: bool = False) -> Iterator[bytes]:
+        keys = self._table.keys_at(self._first, self._last, reverse)
+        unchanged = filterfalse(self._changed.__contains__, keys)
+        return iter(merge(unchanged, sorted(self.old, reverse=reverse), reverse=reverse))
+
+    def copy_to(self, changes: TableChanges) -> None:
+        changes.hidden.records.extend(self._hidden, [b""] * len(self._hidden))
+        changes.old.records.extend(self.old, self.old.values())
 
 
 def hold(state: StoreState, arguments: Arguments) -> Answer:
@@ -64,10 +75,7 @@ def hold(state: StoreState, arguments: Arguments) -> Answer:
         state.scans.add(scan)
     elif revision <= state.revision:
         scan = Scan(number, revision, state.time, start, end, False)
-        try:
-            scan.keys = changes_in_history(state, revision, start, end)
-        except Compacted:
-            pass  # the next page reports it
-        else:
+        with suppress(Compacted):  # the next page reports it
+            HistoryRange(state, revision, start, end).copy_to(scan.keys)
             state.scans.add(scan)
     return commands.OK, state.revision, False, total, ()

@@ -27,7 +27,7 @@ from engine.kv.state.event_history import Compacted
 from engine.kv.state.key_table import HEAD_BYTES_MAX, unpack_head, unpack_value, visible_fields
 from engine.kv.state.leases import REVOKED, LeaseEntry
 from engine.kv.state.live_range import LiveRange
-from engine.kv.state.past_reads import PastRange, changes_in_history, hold
+from engine.kv.state.past_reads import HistoryRange, ScanRange, hold
 from engine.kv.state.scans import TableChanges
 from engine.kv.state.store_state import EXPIRY, Arguments, StoreState
 
@@ -109,14 +109,17 @@ def range_at_any_revision(
     scan = None
     if flags & commands.IN_SCAN and end is not None:
         scan = state.scans.find(revision, start, end, has_members=False)
-    try:
-        changes = changes_in_history(state, revision, start, end) if scan is None else scan.keys
-    except Compacted as error:
-        return commands.COMPACTED, state.revision, error.revision
-    past = PastRange(state.key_table, changes, start, end)
+    past: ScanRange | HistoryRange
+    if scan is not None:
+        past = ScanRange(state.key_table, scan.keys, start, end)
+    else:
+        try:
+            past = HistoryRange(state, revision, start, end)
+        except Compacted as error:
+            return commands.COMPACTED, state.revision, error.revision
     if flags & commands.COUNT_ONLY:
         return commands.OK, state.revision, False, past.count, (), revision
-    keys, old = past.keys(reverse=bool(flags & commands.REVERSE)), changes.old.records
+    keys, old = past.keys(reverse=bool(flags & commands.REVERSE)), past.old
     rows: list[Answer] = []
     for key in islice(keys, min(limit or past.count, commands.ROWS_MAX)):
         row = _range_row(state, key, old.get(key), flags)
@@ -190,8 +193,8 @@ def _members_page(
     count = min(limit & ~commands.WITH_GROUPS or commands.ROWS_MAX, max(1, budget.rows_left))
     found: Iterable[tuple[bytes, bytes]] = ()
     if changes is not None:
-        past, old = PastRange(state.row_table, changes, prefix + row, end), changes.old.records
-        total, names = past.count, islice(past.keys(), count)
+        past = ScanRange(state.row_table, changes, prefix + row, end)
+        total, names, old = past.count, islice(past.keys(), count), past.old
         found = ((name, old[name] if name in old else table[name]) for name in names)
     elif total := table.count(prefix + row, end):
         page = table.scan(prefix + row, min(count, total), max(1, budget.bytes_left))
