@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -178,6 +179,26 @@ def test_own_writes_and_repeated_writes_keep_little(reverse: bool) -> None:
         store.delete(b"21+")
         sizes.append(store.state.scans.size)
     assert max(sizes) < 7 * 150
+
+
+def test_old_records_are_discarded_once_they_are_read() -> None:
+    store = filled()
+    pages = store.pages()
+    next(pages)
+    for key in KEYS:
+        store.put(key, "new")
+    sizes = [store.state.scans.size for _ in pages if store.put("other", "")]
+    assert sizes[-1] < sizes[0] / 5
+
+
+def test_put_during_a_snapshot_reaches_the_scan() -> None:
+    store = filled()
+    rows = store.range()
+    next(rows)
+    with closing(store.state.snapshot_chunks()):
+        for key in KEYS:
+            store.put(key, "new")
+    assert {row.value for row in rows} == {b"old"}
 
 
 @pytest.mark.parametrize("level", [EXPIRY_LEVEL, CURRENT_LEVEL])
