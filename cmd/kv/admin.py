@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import os
-from argparse import Namespace
+from argparse import SUPPRESS, Namespace
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError
-from engine.terminal import next_command, print_lines, print_notice, quote_path
+from engine.terminal import next_command, print_lines, quote_path
 from engine_cmd import health_flags
 from engine_cmd.flags import (
     Parser,
@@ -38,7 +38,7 @@ from engine_cmd.replica_flags import (
     election_timeout_flag,
     timing_flag,
 )
-from engine_cmd.shards.up import up_instead_of_kv
+from engine_cmd.shards.up import stop_store, up_instead_of_kv
 
 if TYPE_CHECKING:
     from engine.kv.admin.endpoints import AdminEndpoint, ClusterEndpoints
@@ -80,8 +80,10 @@ def up(argv: list[str]) -> int:
         return start_detached(argv, flags.dir, flags.json)
     from engine.kv.admin.lifecycle import run_until_signal
     from engine.kv.admin.supervisor import ReplicaSupervisor
+    from engine.kv.admin.supervisor_record import RecordWriter
 
     folder = os.path.abspath(flags.dir)  # before the supervisor changes the working directory
+    record = RecordWriter(tuple(argv) if flags.restartable and not flags.no_restart else ())
     with ExitStack() as resources:
         redis = redis_flags.RedisPorts(flags, resources)
         options += redis.flags
@@ -96,7 +98,7 @@ def up(argv: list[str]) -> int:
                 health_address_of=health_flags.port_reserver(flags, resources),
             )
         print_started = partial(_print_started, flags, folder)
-        run_until_signal(resources.enter_context(supervisor), print_started)
+        run_until_signal(resources.enter_context(supervisor), print_started, record)
     return 0
 
 
@@ -126,6 +128,7 @@ def _up_flags(parser: Parser) -> None:
     )
     parser.flag("--force-new-cluster", help_text)
     parent_flag(parser)
+    parser.flag("--restartable", SUPPRESS)  # by the supervisor of a sharded store, if it dies
     parser.hidden_option("--replicate")  # the class of `engine raft up`
     parser.flag("--json", "print one JSON object once the store serves")
     store_flags(parser)
@@ -160,23 +163,15 @@ def _print_started(flags: Namespace, folder: str, supervisor: ReplicaSupervisor)
 
 
 def down(argv: list[str]) -> int:
-    """stop a cluster that is up"""
-    parser = kv_parser("down", "Stop the store that runs in a folder; its data stays.")
+    """stop a store that is up"""
+    description = "Stop the store that runs in a folder, with all its groups; its data stays."
+    parser = kv_parser("down", description)
     folder_flag(parser, "folder of the store")
+    group_flag(parser)
     parser.flag("--json", "print one JSON object, also for errors")
     flags = parser.parse_args(argv)
-    if "://" in flags.dir:
-        parser.error(
-            f"{flags.dir} is not a folder: give --cluster with the folder of `engine kv up`"
-        )
-    from engine.kv.admin.cluster_control import stop_cluster
-    from engine.shards.deployments.store_folders import locate_part
-
-    pid = stop_cluster(flags.dir)
-    if locate_part(flags.dir) == (flags.dir, 1):
-        advice = f"`engine shards down --cluster {quote_path(flags.dir)}` stops the other parts"
-        print_notice(f"warning: only group 1 was stopped; {advice}.")
-    print_result(flags, {"dir": os.path.abspath(flags.dir), "ended": pid})
+    pids = stop_store(flags.dir, flags.group)
+    print_result(flags, {"dir": os.path.abspath(flags.dir), "ended": pids[0]})
     return 0
 
 
@@ -186,13 +181,15 @@ def status(argv: list[str]) -> int:
         "status",
         "Print the status of each replica of a cluster; exit code 4 without a leader.\n"
         "While a majority answers, it first waits up to 5 s for an election.\n"
-        "It warns on stderr if a limit is nearly reached, or if snapshots are not taken.\n\n"
+        "It warns on stderr if a limit is nearly reached, or if snapshots are not taken.\n"
+        "For a replica that does not answer, the warning says why, and what to do.\n\n"
         "--json prints the fields warnings, leader, term and replicas. For a sharded store, "
         "`groups` has leader, term and replicas of each group and of the controller. The fields of "
         "a `reachable` replica include pid, version, role, commit, applied, revision, disk_full, "
         "redis (its Redis address), slow (recent slow requests, with their keys) and quota. The "
         "quota has bytes, used_bytes, limited_by_memory, limited_by_disk and state (ok, warning or "
-        "full).",
+        "full). snapshot_transfer has received_bytes and total_bytes while a snapshot arrives. Any "
+        "other replica has log, advice and state (restarting, failing, stopped, silent, unknown).",
     )
     group_flag(parser)
     flags = parse_flags(parser, argv)
@@ -211,6 +208,7 @@ def _group_status(endpoints: ClusterEndpoints, timeout: float | None) -> Report:
     from engine.kv.admin.cluster_control import current_leader
     from engine.kv.admin.endpoints import ELECTION_SECONDS
     from engine.kv.admin.status_warnings import find_warnings
+    from engine.shards.admin.outages import SILENT, SUMMARIES, UNKNOWN, find_outages
     from engine.waiting import Deadline
 
     seconds = min(timeout or ELECTION_SECONDS, ELECTION_SECONDS)
@@ -222,12 +220,20 @@ def _group_status(endpoints: ClusterEndpoints, timeout: float | None) -> Report:
         is_elected = leader and statuses[leader].term == term
         if is_elected or 2 * len(statuses) <= len(members) or not deadline.wait():
             break
-    replicas = [_status_json(replica, statuses.get(replica.id)) for replica in members]
-    versions = _differing_versions(statuses)
-    lines = [_status_line(one, statuses.get(one.id)) + versions.get(one.id, "") for one in members]
+    outages, versions = find_outages(endpoints, statuses), _differing_versions(statuses)
+    replicas, lines = [], []
+    for replica in members:
+        if (found := statuses.get(replica.id)) is not None:
+            replicas.append(_status_json(replica, found))
+            lines.append(_status_line(replica, found) + versions.get(replica.id, ""))
+            continue
+        outage = outages.replicas[replica.id]
+        replicas.append({**replica_json(replica, None), "reachable": False, **outage.as_json()})
+        state = "" if outage.state in (SILENT, UNKNOWN) else f"; {SUMMARIES[outage.state]}"
+        lines.append(f"replica {replica.id}: no answer at {replica.admin}{state}")
     error = None if leader else f"No leader: {len(statuses)} of {len(members)} replicas reachable."
     result: dict[str, object] = {"leader": leader, "term": term, "replicas": replicas}
-    return Report(result, lines, error, find_warnings(statuses))
+    return Report(result, lines, error, [*outages.warnings(), *find_warnings(statuses)])
 
 
 def _store_problem(store: Deployment) -> str | None:
@@ -250,14 +256,13 @@ def _differing_versions(statuses: dict[int, Status]) -> dict[int, str]:
     return ends if len(set(ends.values())) > 1 else {}
 
 
-def _status_json(replica: ReplicaInfo | AdminEndpoint, status: Status | None) -> dict[str, object]:
+def _status_json(replica: ReplicaInfo | AdminEndpoint, status: Status) -> dict[str, object]:
     from engine.kv.admin.cluster_control import version_of
+    from engine.kv.admin.snapshot_progress import progress_json
 
-    known = {**replica_json(replica, status), "reachable": status is not None}
-    if status is None:
-        return known
     return {
-        **known,
+        **replica_json(replica, status),
+        "reachable": True,
         "pid": status.pid,
         "version": version_of(status),
         "role": status.role,
@@ -267,6 +272,7 @@ def _status_json(replica: ReplicaInfo | AdminEndpoint, status: Status | None) ->
         "revision": status.commands,
         "digest": status.digest,
         "snapshot": status.snapshot,
+        "snapshot_transfer": progress_json(status),
         "disk_bytes": status.disk_bytes,
         "disk_full": status.full,
         "quota": quota_json(status),
@@ -285,15 +291,16 @@ def _slow_request_json(request: SlowRequest) -> dict[str, object]:
     return {**request._asdict(), "key": format_key(request.key, request.cut)}
 
 
-def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Status | None) -> str:
-    if status is None:
-        return f"replica {replica.id}: no answer at {replica.admin}"
+def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Status) -> str:
+    from engine.kv.admin.snapshot_progress import snapshot_progress
+
+    transfer = snapshot_progress(status)
     votes = any(seat.id == status.member and seat.role == "voter" for seat in status.seats)
     return (
         f"replica {replica.id} (pid {status.pid}): {status.role} of term {status.term}, revision "
         f"{status.commands}, committed {status.commit}, applied {status.applied}"
         f"{quota_suffix(status)}{', disk full' if status.full else ''}"
-        f"{'' if votes else ', no vote'}"
+        f"{'' if votes else ', no vote'}{f', {transfer.describe()}' if transfer else ''}"
     )
 
 

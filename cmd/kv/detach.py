@@ -27,7 +27,7 @@ def start_detached(argv: list[str], folder: str, as_json: bool) -> int:
     from engine.kv.admin.supervisor_process import SupervisorProcess
 
     flags = [word for word in argv if word != "--detach"]
-    supervisor = SupervisorProcess(["kv", "up", *flags], folder, new_session=True)
+    supervisor = SupervisorProcess(["kv", "up", *flags, "--restartable"], folder, new_session=True)
     path, position = supervisor.log_start
     with open(path, "rb") as messages:
         messages.seek(position)

@@ -6,15 +6,22 @@ from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
-from engine.kv.store_parts import CONTROLLER, part_label, part_name
+from engine.kv.store_parts import CONTROLLER, part_name
 from engine.terminal import quote
 from engine_cmd.flags import kv_parser, print_result
-from engine_cmd.kv.admin_flags import group_flag, parse_flags, replica_json, resolve_endpoints
+from engine_cmd.kv.admin_flags import (
+    group_flag,
+    parse_flags,
+    replica_json,
+    resolve_endpoints,
+    whole_sharded_store,
+)
 from engine_cmd.kv.hosts import change_hosts, host_json
 
 if TYPE_CHECKING:
     from engine.kv.cluster_config import ReplicaInfo
     from engine.kv.cluster_file import ClusterFile
+    from engine.shards.deployments.deployment import Deployment
 
 
 MEMBER_SECONDS = 60.0
@@ -46,7 +53,17 @@ def member(argv: list[str]) -> int:
         parser.error(f"argument ID: {flags.id!r} is not the number of a replica")
     flags.id = int(flags.id or 0)
     from engine.kv.admin import members
+    from engine.shards.deployments.host_deployment import HostDeployment
 
+    if (store := whole_sharded_store(flags)) is not None:
+        if flags.what == "list":
+            _list_sharded(flags, store)
+            return 0
+        if not (flags.id and isinstance(store, HostDeployment)):  # where IDs are unique
+            raise UsageError(
+                f"The store is sharded: give `engine kv member {quote(flags.what)}` --group N, or "
+                "--group controller."
+            )
     endpoints = resolve_endpoints(flags)
     folder, file = endpoints.folder, endpoints.file
     if flags.what in ("remove", "replace", "move") and not flags.id:
@@ -55,7 +72,7 @@ def member(argv: list[str]) -> int:
         raise UsageError(f"`engine kv member {quote(flags.what)}` takes no HOST.")
     if file is not None and file.is_sharded:
         if flags.what == "list":
-            _list_sharded(flags, file)
+            _print_replicas(flags, [host_json(one) for one in file.replicas_of(flags.group)])
             return 0
         flags.group = _find_group(flags, file)
         endpoints = resolve_endpoints(flags)
@@ -88,22 +105,33 @@ def member(argv: list[str]) -> int:
     return 0
 
 
-def _list_sharded(flags: Namespace, file: ClusterFile) -> None:
-    """Print the replicas in the cluster file of a sharded store."""
-    replicas = file.replicas if flags.group is None else file.replicas_of(flags.group)
-    lines = [f"{one.id}\t{one.client}\t{part_label(one.group or CONTROLLER)}" for one in replicas]
-    print_result(flags, {"replicas": [host_json(one) for one in replicas]}, *lines)
+def _list_sharded(flags: Namespace, store: Deployment) -> None:
+    """Print the replicas of all groups of a sharded store, and of its controller."""
+    from engine.shards.deployments.host_deployment import HostDeployment
+
+    if isinstance(store, HostDeployment):
+        _print_replicas(flags, [host_json(one) for one in store.file.replicas])
+        return
+    replicas = [
+        {**replica_json(replica, None), "group": part or "controller"}
+        for part in (*store.group_numbers(), CONTROLLER)
+        for replica in store.admin(part).replicas
+    ]
+    _print_replicas(flags, replicas)
+
+
+def _print_replicas(flags: Namespace, replicas: list[dict[str, object]]) -> None:
+    lines = []
+    for one in replicas:
+        label = "controller" if one["group"] == "controller" else f"group {one['group']}"
+        lines.append(f"{one['id']}\t{one['client']}\t{label}")
+    print_result(flags, {"replicas": replicas}, *lines)
 
 
 def _find_group(flags: Namespace, file: ClusterFile) -> int | None:
     """Return the group of a sharded store (or `CONTROLLER`) that the command applies to: that of
     the replica ID if one is given, otherwise `--group`. Raises UsageError or NotFoundError."""
     if not flags.id:
-        if flags.group is None:
-            raise UsageError(
-                f"The store is sharded: give `engine kv member {quote(flags.what)}` --group N, or "
-                "--group controller."
-            )
         return int(flags.group)
     replica = file.replica(flags.id)
     if flags.group not in (None, replica.group):

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from engine.replicated.definition import ReplicatedClass
 
 CLASS_HELP = "FILE.py:Class, or module:Class"
-OWN_FILES = r"\d+(\.log)?|up\.log(\.1)?|lock|lost\+found|\..*"
+OWN_FILES = r"\d+(\.log)?|up\.log(\.1)?|lock|supervisor\.json|lost\+found|\..*"
 """Pattern for the names of files that an interrupted start may leave behind. A folder that has only
 such files still counts as empty."""
 CALL_EXAMPLES = """\

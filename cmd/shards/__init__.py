@@ -18,8 +18,7 @@ examples:
   engine shards backup store.backup
   engine shards init cluster --hosts db1,db2,db3        # for several hosts
 
-The verbs of `engine kv` for keys, leases, locks, members and monitoring also work on a sharded
-store. To stop, back up or restore one, use the verbs above.
+The verbs of `engine kv` also work on a sharded store, and act on all its groups.
 
 `up` can also shard a store that is running under `engine kv up`. Give it that store's folder: the
 store becomes the first group and keeps serving.

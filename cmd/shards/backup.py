@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from argparse import Namespace
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
@@ -16,10 +15,10 @@ from engine_cmd.flags import (
     print_result,
     seconds,
 )
-from engine_cmd.kv.backup import backup_arguments, backup_file
-from engine_cmd.kv.hosts import print_new_cluster, print_steps
+from engine_cmd.kv.backup import backup_arguments, groups_flag, restore_store, write_backup
+from engine_cmd.kv.hosts import print_steps
 from engine_cmd.shards.flags import folder_parser, open_store, store_parser
-from engine_cmd.shards.hosts import GROUPS_MAX, hosts_flag
+from engine_cmd.shards.hosts import hosts_flag
 
 if TYPE_CHECKING:
     from engine.kv.cluster_file import ClusterFile, HostAddress
@@ -40,15 +39,7 @@ def backup(argv: list[str]) -> int:
     help_text = f"timeout for the snapshot of a group in seconds, or never (default: {TIMEOUT:g})"
     parser.option("--timeout", "S", help_text, type=seconds, default=TIMEOUT)
     flags = parser.parse_args(argv)
-    from engine.shards.admin.backup import open_for_backup, save
-
-    file = backup_file(flags, flags.dir)
-    store = open_for_backup(flags.dir, flags.token, dict(flags.via))
-    saved = save(store, file, timeout=flags.timeout)
-    result = {"file": flags.file, "shards": saved.shards, "bytes": saved.size}
-    if file.descriptor != 1:
-        print_result(flags, result, f"{saved.shards} shards, {saved.size} bytes")
-    return 0
+    return write_backup(flags, flags.dir, has_client_endpoints=True)
 
 
 def restore(argv: list[str]) -> int:
@@ -65,8 +56,7 @@ def restore(argv: list[str]) -> int:
     parser.add_argument("file", metavar="FILE", help="a file from `engine shards backup`")
     help_text = "number of the lost group; repeat the flag if several are lost"
     parser.option("--group", "N", help_text, type=int_between(1, 2**31 - 1), action="append")
-    help_text = "number of groups of a new store (default: as in the backup)"
-    parser.option("--groups", "N", help_text, type=int_between(0, GROUPS_MAX), default=0)
+    groups_flag(parser)
     _replica_flags(parser, "replicas of each group, 1 to 9 (default: 3; with --group, as before)")
     parser.flag(
         "--force", "with --group, accept a backup of the store that this one was restored from"
@@ -76,19 +66,9 @@ def restore(argv: list[str]) -> int:
         parser.error("--groups is for a new store, and --group for a lost group: give one of them")
     if flags.force and not flags.group:
         parser.error("--force is only valid with --group: a whole store needs a new folder")
-    if flags.group:
-        _restore_groups(flags)
-        return 0
-    from engine.shards.admin.restore import REPLICAS, restore_for_hosts
-    from engine.shards.admin.restore import restore as restore_locally
-
-    if hosts := _addresses(flags, is_one_group=False):
-        cluster = restore_for_hosts(flags.file, flags.dir, hosts, flags.groups, flags.replicas)
-        print_new_cluster(flags, cluster)
-        return 0
-    groups = restore_locally(flags.file, flags.dir, flags.groups, flags.replicas or REPLICAS)
-    result = {"dir": os.path.abspath(flags.dir), "groups": groups}
-    print_result(flags, result, next_command(f"engine shards up --dir {quote_path(flags.dir)}"))
+    if not flags.group:
+        return restore_store(flags)
+    _restore_groups(flags)
     return 0
 
 
@@ -174,10 +154,10 @@ def _replica_flags(parser: Parser, help_text: str) -> None:
     hosts_flag(parser)
 
 
-def _addresses(flags: Namespace, *, is_one_group: bool = True) -> Sequence[HostAddress]:
+def _addresses(flags: Namespace) -> Sequence[HostAddress]:
     from engine.kv.cluster_file import parse_hosts
 
-    return () if flags.hosts is None else parse_hosts(flags.hosts, is_one_group=is_one_group)
+    return () if flags.hosts is None else parse_hosts(flags.hosts)
 
 
 def _cluster_file(store: Deployment) -> ClusterFile | None:

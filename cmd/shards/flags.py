@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from engine.kv.sharding import ShardConfiguration
     from engine.shards.deployments.deployment import Deployment
 
+GROUPS_MAX = 100
+"""Maximal number of groups that a command creates."""
 REPLICAS = 3
 TIMEOUT = 10.0
 SHARDS = 16

@@ -12,12 +12,12 @@ from engine_cmd.flags import Parser, int_between
 from engine_cmd.kv import serve as kv_serve
 from engine_cmd.kv import upgrade as kv_upgrade
 from engine_cmd.kv.hosts import print_new_cluster, print_steps
-from engine_cmd.shards.flags import SHARDS
+from engine_cmd.shards.flags import GROUPS_MAX, SHARDS
 
 if TYPE_CHECKING:
     from engine.shards.deployments.deployment import Deployment
 
-GROUPS, GROUPS_MAX = 2, 100
+GROUPS = 2
 
 
 def init(argv: list[str]) -> int:

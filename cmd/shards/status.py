@@ -5,11 +5,10 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, EngineError
-from engine.kv.store_parts import CONTROLLER
+from engine.kv.store_parts import CONTROLLER, part_label
 from engine.terminal import print_lines
 from engine_cmd.flags import print_json
 from engine_cmd.kv.quota import quota_json, quota_suffix
@@ -17,8 +16,10 @@ from engine_cmd.kv.reports import print_warnings, warnings_json
 from engine_cmd.shards.flags import error_json, open_store, store_parser, wait_flags
 
 if TYPE_CHECKING:
+    from engine.kv.admin.status_warnings import StatusWarning
     from engine.replica.client_messages import Status
     from engine.shards.admin.overview import GroupFault, Overview
+    from engine.shards.deployments.deployment import Deployment
 
 DESCRIPTION = """\
 Show the owner, the size and the state of each shard. The exit code is 4 if the shard controller is
@@ -31,7 +32,7 @@ def status(argv: list[str]) -> int:
     wait_flags(parser)
     flags = parser.parse_args(argv)
     from engine.kv.admin.cluster_control import current_leader
-    from engine.kv.admin.status_warnings import find_warnings
+    from engine.kv.admin.snapshot_progress import snapshot_progress
     from engine.runtime.stderr_log import log_line
     from engine.shards.admin.operations import follow_moves
     from engine.shards.admin.overview import survey
@@ -42,24 +43,66 @@ def status(argv: list[str]) -> int:
     overview = survey(store)
     problems = overview.problems()
     code = ConnectionFailed.exit_code if problems else 0
-    statuses = {n: store.statuses(n) for n, answer in overview.groups.items() if answer}
-    leaders = {group: found.get(current_leader(found)) for group, found in statuses.items()}
-    if not overview.controller_problem:
-        with suppress(EngineError):  # its admin endpoints may be unknown
-            statuses[CONTROLLER] = store.statuses(CONTROLLER)
-    warnings = [one for part, found in statuses.items() for one in find_warnings(found, part)]
-    leading = {group: leader for group, leader in leaders.items() if leader is not None}
+    statuses, warnings = _ask_replicas(store, overview)
+    leading = {
+        group: statuses[group][number]
+        for group, answer in overview.groups.items()
+        if answer and (number := current_leader(statuses[group]))
+    }
+    transfers = [
+        (part, number, progress)
+        for part, found in statuses.items()
+        for number, one in found.items()
+        if (progress := snapshot_progress(one))
+    ]
     stuck = {n: moves for n in leading if (moves := overview.stuck_moves(n, leading[n]))}
     if flags.json:
         result = _status_json(overview, leading, stuck) | warnings_json(warnings)
+        result["snapshot_transfers"] = [
+            {"group": part or "controller", "replica": number, **progress._asdict()}
+            for part, number, progress in transfers
+        ]
         print_json(result | error_json(problems, code))
         return code
     _print_status(overview, leading, {shard for one in stuck.values() for shard in one.shards})
+    for part, number, progress in transfers:
+        print_lines(f"{part_label(part)}: replica {number} {progress.describe()}")
     sys.stdout.flush()
     print_warnings(warnings)
     for problem in [*[one.reason for one in stuck.values()], *problems]:
         log_line(problem)
     return code
+
+
+def _ask_replicas(
+    store: Deployment, overview: Overview
+) -> tuple[dict[int, dict[int, Status]], list[StatusWarning]]:
+    """Return the statuses of the replicas by part and id, and the warnings about them. Raises
+    EngineError without the admin key."""
+    from concurrent.futures import ThreadPoolExecutor
+
+    from engine.kv.admin.status_warnings import find_warnings
+    from engine.shards.admin.outages import find_outages
+    from engine.shards.deployments.deployment import ANSWER_SECONDS
+
+    def ask(part: int) -> tuple[dict[int, Status], list[StatusWarning]]:
+        works = overview.groups.get(part) if part else not overview.controller_problem
+        if not works and ("://" in store.location or store.known_problem(part)):
+            return {}, []  # the overview has all that is known
+        try:
+            replicas = store.admin(part)
+            found = replicas.statuses(ANSWER_SECONDS)
+        except EngineError:
+            if works and part != CONTROLLER:
+                raise
+            return {}, []  # its admin endpoints are unknown
+        return found, [*find_outages(replicas, found).warnings(part), *find_warnings(found, part)]
+
+    parts = [*overview.groups, CONTROLLER]
+    with ThreadPoolExecutor(len(parts)) as threads:
+        answers = dict(zip(parts, threads.map(ask, parts), strict=True))
+    warnings = [warning for _, found in answers.values() for warning in found]
+    return {part: statuses for part, (statuses, _) in answers.items()}, warnings
 
 
 def _status_json(

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import os
-import signal
-from argparse import Namespace
+from argparse import SUPPRESS, Namespace
 from collections.abc import Sequence
+from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
-from engine.errors import RefusedError, UsageError
+from engine.errors import EngineError, RefusedError, UsageError
 from engine.terminal import next_command, print_lines, quote_path
 from engine_cmd import health_flags
 from engine_cmd.flags import int_between, print_json, print_result
 from engine_cmd.kv import redis_flags
 from engine_cmd.kv.quota import quota_arguments, quota_flag
 from engine_cmd.shards.flags import (
+    GROUPS_MAX,
     REPLICAS,
     SHARDS,
     configuration_json,
@@ -25,11 +26,8 @@ from engine_cmd.shards.flags import (
 
 if TYPE_CHECKING:
     from engine.kv.sharding import ShardConfiguration
-    from engine.shards.deployments.store_process import StoreProcess
     from engine.shards.deployments.store_start import StoreStart
 
-GROUPS_MAX = 100
-"""Maximal number of groups in a store on one machine."""
 REFUSED_AFTERWARDS = """\
 The store in {folder} has keys. Once it is sharded, it refuses
   - transactions whose keys are in different slots: give them a common {{hash tag}}
@@ -61,7 +59,10 @@ def up(argv: list[str]) -> int:
     health_flags.group_flag(parser)
     redis_flags.group_flags(parser)
     parser.hidden_option("--timing")  # for tests
+    parser.flag("--supervise", SUPPRESS)  # the background process of --detach
     flags = parser.parse_args(argv)
+    if flags.supervise:
+        return _supervise_detached(flags.dir)
     from engine.kv.class_folder import refuse_class_folder
     from engine.shards.deployments.store_folders import has_cluster, locate_part
 
@@ -82,7 +83,7 @@ def _check_local(folder: str, advice: str) -> None:
     than on this machine."""
     from engine.kv.cluster_config import has_cluster_file
 
-    if os.path.isdir(folder) and has_cluster_file(folder):
+    if os.path.exists(folder) and has_cluster_file(folder):
         raise RefusedError(f"{folder} belongs to a store on several hosts: {advice}.")
 
 
@@ -106,13 +107,16 @@ def up_instead_of_kv(flags: Namespace, options: Sequence[str]) -> int | None:
 def _run_store(
     flags: Namespace, groups: int | None, shards: int | None, options: Sequence[str] = ()
 ) -> int:
-    """Start a sharded store and, without `--detach`, supervise it until it is stopped. Return the
-    exit code, which is not 0 if a group or the controller failed to start."""
+    """Start a sharded store and supervise it: until it is stopped, or with `--detach` from a
+    process in the background. Return the exit code, which is not 0 if a group or the controller
+    failed to start."""
     from engine.kv.store_parts import CONTROLLER
     from engine.runtime.health import Health
-    from engine.runtime.stderr_log import log_info
+    from engine.runtime.stderr_log import log_info, log_line
     from engine.runtime.systemd import SystemdNotifier
+    from engine.shards.deployments.local_store import has_running_parts, stop_parts
     from engine.shards.deployments.store_start import StoreStart
+    from engine.shards.deployments.store_supervisor import StoreSupervisor, start_in_background
 
     def flags_of(part: int) -> list[str]:
         if part == CONTROLLER:
@@ -123,23 +127,44 @@ def _run_store(
     start = StoreStart(folder, flags.replicas or REPLICAS, flags_of, parent)
     if flags.detach:
         os.environ.pop("NOTIFY_SOCKET", None)  # this process is no service
-    health = Health("starting the groups")
-    with _TerminationSignals() as signals, SystemdNotifier(health) as systemd:
         configuration = start.run(groups, shards, SHARDS)
         try:
-            code = _print_started(flags, start, configuration)
-            if not flags.detach:
-                count = len(start.processes.keys() - {CONTROLLER})
-                health.suspend(f"{count} groups are up" + ("; parts are missing" if code else ""))
-                log_info(f"started: sharded store in {folder}, pid {os.getpid()}")
-                systemd.ready()
-                signals.wait(list(start.processes.values()))
-                systemd.stopping()
-                log_info(f"stopping: sharded store in {folder}")
-        finally:
-            if not flags.detach:
-                start.stop(with_later_groups=True)
+            start_in_background(folder)
+        except EngineError as error:  # such as a full disk, on which the store must still serve
+            log_line(f"Parts that die are not restarted: {error}")
+        return _print_started(flags, folder, start, configuration)
+    health, supervisor = Health("starting the groups"), StoreSupervisor(folder, parent)
+    with SystemdNotifier(health) as systemd, ExitStack() as stack:
+        configuration = start.run(groups, shards, SHARDS)
+        foreign = [part for part, process in start.processes.items() if process.was_up]
+        stack.callback(start.stop)
+        stack.callback(supervisor.stop_children)
+        stack.callback(lambda: stop_parts(supervisor.folder, kept=foreign))
+        code = 0
+
+        def announce() -> None:
+            nonlocal code
+            code = _print_started(flags, folder, start, configuration)
+            log_info(f"started: sharded store in {folder}, pid {os.getpid()}")
+            systemd.ready()
+
+        supervisor.run(health, announce, lambda: has_running_parts(supervisor.folder))
+        systemd.stopping()
+        log_info(f"stopping: sharded store in {supervisor.folder}")
     return code
+
+
+def _supervise_detached(folder: str) -> int:
+    """Supervise the parts of a running store until they are stopped. A signal stops them too."""
+    from engine.runtime.health import Health
+    from engine.shards.deployments.local_store import stop_parts
+    from engine.shards.deployments.store_supervisor import StoreSupervisor
+
+    supervisor = StoreSupervisor(folder, parent=0)
+    if supervisor.run(Health(""), lambda: print_lines("started", flush=True), lambda: False):
+        stop_parts(supervisor.folder)
+    supervisor.stop_children()
+    return 0
 
 
 def port_flags(flags: Namespace, group: int) -> list[str]:
@@ -149,31 +174,8 @@ def port_flags(flags: Namespace, group: int) -> list[str]:
     return [*ports, *quota_arguments(flags)]
 
 
-class _TerminationSignals:
-    """Context manager whose `wait` method waits for SIGINT or SIGTERM. It restores the signal mask
-    when the block ends."""
-
-    _numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGCHLD)
-
-    def __enter__(self) -> _TerminationSignals:
-        self._old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
-        return self
-
-    def __exit__(self, *error: object) -> None:
-        signal.pthread_sigmask(signal.SIG_SETMASK, self._old_mask)
-
-    def wait(self, processes: Sequence[StoreProcess]) -> None:
-        """Wait for a signal, or until `engine shards down` has stopped all of `processes`."""
-        # Without a handler, macOS discards the signal even while it is blocked.
-        signal.signal(signal.SIGCHLD, lambda *_: None)
-        signal.pthread_sigmask(signal.SIG_BLOCK, self._numbers)
-        while not all(process.has_ended for process in processes):
-            if signal.sigwait(self._numbers) != signal.SIGCHLD:
-                return
-
-
 def _print_started(
-    flags: Namespace, start: StoreStart, configuration: ShardConfiguration | None
+    flags: Namespace, folder: str, start: StoreStart, configuration: ShardConfiguration | None
 ) -> int:
     """Print the groups that are serving, and the errors of any group or controller that failed to
     start. Return the exit code."""
@@ -194,7 +196,7 @@ def _print_started(
         for kind in ("redis", "health")
     ]
     if flags.json:
-        result = {"dir": os.path.abspath(flags.dir)}
+        result: dict[str, object] = {"dir": folder}
         result |= configuration_json(configuration) if configuration else {}
         ports = {key: found for key, found in (("redis", redis), ("health", health)) if found}
         replicas = stores["1"].replicas if "1" in stores else []
@@ -220,12 +222,21 @@ def down(argv: list[str]) -> int:
     """stop a sharded store"""
     description = "Stop all groups and the shard controller of a store; their data is kept."
     flags = folder_parser("down", description).parse_args(argv)
+    print_result(flags, {"dir": os.path.abspath(flags.dir), "ended": stop_store(flags.dir)})
+    return 0
+
+
+def stop_store(folder: str, part: int | None = None) -> list[int]:
+    """Stop the store in a folder, sharded or not, or only one `part` of it. Return the pids of the
+    supervisors of its groups and its controller. Raises EngineError."""
     from engine.shards.deployments.local_store import stop_stores
 
-    _check_local(flags.dir, "stop `serve` on each host")
-    pids = stop_stores(flags.dir)
-    print_result(flags, {"dir": os.path.abspath(flags.dir), "ended": pids})
-    return 0
+    if "://" in folder:
+        raise UsageError(
+            f"{folder} is not a folder: give --cluster with the folder of `engine kv up`."
+        )
+    _check_local(folder, "stop `serve` on each host")
+    return stop_stores(folder, part)
 
 
 VERBS = (up, down)

@@ -6,6 +6,7 @@
       sharded       exists if the folder holds a group or the controller of a sharded store
       shards/       in the first group's folder: the other groups and the controller
                     (`engine.shards.deployments.store_folders`)
+      supervisor.json  state of the running supervisor (`engine.kv.admin.supervisor_record`)
       1/ 2/ 3/      data folders of the replicas (`engine.storage.member_dir`)
       1.log …       their log files
 
@@ -348,7 +349,9 @@ def lost_data(replica: ReplicaInfo) -> str:
         if read_member_id(replica.folder) != replica.member:
             return "its folder has the data of another replica"
     except NotFoundError:
-        return "its folder is missing or empty"
+        return (
+            "its file `member` is missing" if has_log(replica) else "its folder is missing or empty"
+        )
     except EngineError:
         return ""  # the replica reports the problem with its folder
     is_unused = not replica.founder and os.path.isdir(os.path.join(replica.folder, "log"))
@@ -407,8 +410,7 @@ def new_cluster(folder: str, replica_count: int) -> list[ReplicaInfo]:
             "with the folder of each host."
         )
     replica_count = replica_count or 3
-    if not 1 <= replica_count <= REPLICAS_MAX:
-        raise UsageError(f"A group has 1 to {REPLICAS_MAX} replicas, not {replica_count}.")
+    check_replica_count(replica_count)
     folders = [os.path.join(os.path.abspath(folder), str(n)) for n in range(1, replica_count + 1)]
     members = [create_member_dir(path) for path in folders]
     if any(os.listdir(os.path.join(path, "log")) for path in folders):
@@ -421,6 +423,12 @@ def new_cluster(folder: str, replica_count: int) -> list[ReplicaInfo]:
         ReplicaInfo(number, path, member, sockets)
         for number, (path, member) in enumerate(zip(folders, members, strict=True), 1)
     ]
+
+
+def check_replica_count(count: int) -> None:
+    """Raise UsageError unless a group can have this many replicas."""
+    if not 1 <= count <= REPLICAS_MAX:
+        raise UsageError(f"A group has 1 to {REPLICAS_MAX} replicas, not {count}.")
 
 
 def new_replica(folder: str, replicas: Sequence[ReplicaInfo]) -> ReplicaInfo:

@@ -57,10 +57,11 @@ class BackgroundPoller:
                 self._stopped.wait(next_poll - monotonic())
 
     def latest(self) -> StoreStatus:
-        """Return the latest status of the store."""
+        """Return the latest status of the store. If polling has ended, as after a bug, the status
+        has no clusters, so that old figures are not taken for current ones."""
         with self._lock:
             assert self._data.latest is not None
-            return self._data.latest
+            return self._data.latest if self._thread.is_alive() else StoreStatus(monotonic(), {})
 
     def status_response(self) -> Response:
         """Return the dashboard state as a JSON response."""

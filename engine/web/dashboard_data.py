@@ -11,10 +11,12 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from engine.kv.admin.snapshot_progress import progress_json
 from engine.kv.server.slowlog import SLOWLOG_MAX, format_key
 from engine.record import Record
 from engine.replica.client_messages import SlowRequest, Status
-from engine.web.health import check_health, group_members, most_recent_status
+from engine.shards.admin.outages import SUMMARIES
+from engine.web.health import check_health, group_members
 from engine.web.status_poller import ClusterStatus
 
 HISTORY_SECONDS = 300
@@ -30,7 +32,7 @@ process has started in between."""
 
 class RequestRates(Record):
     """Writes and reads per second during the polling interval that ends at `time`. They are None if
-    no replica was reachable."""
+    a replica that may be the leader was unreachable."""
 
     time: float
     writes: float | None
@@ -67,11 +69,14 @@ class DashboardData:
 
     def as_json(self, now: float) -> dict[str, Any]:
         """Return the dashboard's state as a dict for JSON. `now` must come from the same clock as
-        the samples' times; the result's `age` is the time since the last sample."""
+        the samples' times; the result's `age` is the time since the last sample.
+
+        Only a leader is known to have all data, so the store's figures are missing without one.
+        """
         latest = self.latest
         assert latest is not None
         health = check_health(latest)
-        status = most_recent_status(latest)
+        status = latest.statuses.get(latest.leader)
         return {
             "cluster": self.title,
             "level": health.level,
@@ -79,11 +84,12 @@ class DashboardData:
             "age": round(now - latest.time, 3),
             "leader": latest.leader or None,
             "term": max((status.term for status in latest.statuses.values()), default=None),
-            "revision": max((status.commands for status in latest.statuses.values()), default=None),
+            "revision": None if status is None else status.commands,
             "figures": dict(status.figures) if status is not None else {},
             "replicas": self._replicas(latest),
             "speeds": format_rates(latest.time, self.rates),
             "slow": self._slow_requests(latest, now),
+            "slow_seconds": _slow_seconds(latest),
         }
 
     def _slow_requests(self, latest: ClusterStatus, now: float) -> list[dict[str, Any]]:
@@ -108,7 +114,7 @@ class DashboardData:
         membership = group_members(latest)
         leader = latest.statuses.get(latest.leader)
         silent_ms = {s.id: s.silent_ms for s in leader.seats} if leader is not None else {}
-        commit = max((status.commit for status in latest.statuses.values()), default=0)
+        commit = max(one.commit for one in latest.statuses.values()) if leader else None
         rows = []
         for member in latest.members:
             row: dict[str, Any] = {"id": member.id, "member": member.member or None}
@@ -121,6 +127,8 @@ class DashboardData:
                 row["seat"] = "none" if member.member else "unknown"
             status = latest.statuses.get(member.id)
             row["reachable"] = status is not None
+            if outage := latest.outages.replicas.get(member.id):
+                row |= {**outage.as_json(), "summary": SUMMARIES[outage.state]}
             if status is not None:
                 row |= _replica_figures(status, commit)
                 row["silent_ms"] = silent_ms.get(member.member)
@@ -145,13 +153,22 @@ def format_rates(time: float, rates: Iterable[RequestRates]) -> dict[str, Any]:
     }
 
 
-def _replica_figures(status: Status, commit: int) -> dict[str, Any]:
-    """Return the figures of one replica; `commit` is the highest commit index of the cluster."""
+def _slow_seconds(latest: ClusterStatus) -> int | None:
+    """Return for how many past seconds all slow requests are known; None if a replica does not
+    answer. Each replica keeps its own in memory, so they are lost when it restarts."""
+    if not latest.members or len(latest.statuses) < len(latest.members):
+        return None
+    return min(status.up_ms for status in latest.statuses.values()) // 1000
+
+
+def _replica_figures(status: Status, commit: int | None) -> dict[str, Any]:
+    """Return the figures of one replica; `commit` is the cluster's commit index, if it is known."""
     return {
         **{name: getattr(status, name) for name in ENTRIES + OTHER_FIGURES},
         "up_seconds": status.up_ms // 1000,
-        "log_behind": max(0, commit - status.last),
-        "applied_behind": max(0, commit - status.applied),
+        "log_behind": None if commit is None else max(0, commit - status.last),
+        "applied_behind": None if commit is None else max(0, commit - status.applied),
+        "snapshot_transfer": progress_json(status),
         "counters": dict(status.counters),
     }
 
@@ -162,7 +179,8 @@ def _rounded(value: float | None) -> float | None:
 
 def _request_rates(previous: ClusterStatus, latest: ClusterStatus) -> RequestRates:
     elapsed = latest.time - previous.time
-    if not latest.statuses or elapsed <= 0:
+    is_complete = 0 < len(latest.members) == len(latest.statuses)
+    if not (latest.leader or is_complete) or elapsed <= 0:
         return RequestRates(latest.time, None, None)
     writes, reads = (_count_requests(previous, latest, name) / elapsed for name in (WRITES, READS))
     return RequestRates(latest.time, writes, reads)

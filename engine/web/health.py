@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from engine.kv.admin.snapshot_progress import snapshot_progress
 from engine.kv.admin.status_warnings import find_warnings, replica_names
 from engine.kv.sharding import NO_GROUP
 from engine.raft.membership import LEAVING, VOTER
@@ -67,8 +68,9 @@ def check_health(cluster: ClusterStatus) -> Health:
     """Return the health of a cluster with this status."""
     if cluster.problem:
         return Health(CRITICAL, (cluster.problem,))
+    advice = [warning.message for warning in cluster.outages.warnings()]
     if not cluster.statuses:
-        return Health(CRITICAL, ("No replica answers: is the store up?",))
+        return Health(CRITICAL, ("No replica answers.", *advice))
     group = group_members(cluster)
     reachable_voters = [number for number in group.voters if number in cluster.statuses]
     reachable = f"{len(reachable_voters)} of {group.votes} voters reachable"
@@ -79,8 +81,8 @@ def check_health(cluster: ClusterStatus) -> Health:
     leader = cluster.leader
     if len(reachable_voters) < needed:
         reason = f"Nothing can be written: {reachable}, {needed} needed{unreachable}."
-        return Health(CRITICAL, (reason,))
-    warnings = _warnings(cluster, group)
+        return Health(CRITICAL, (reason, *advice))
+    warnings = [*advice, *_warnings(cluster, group)]
     if not leader:
         return Health(CRITICAL, (f"No leader: {reachable}{unreachable}.", *warnings))
     leader_text = f"replica {leader} leads term {cluster.statuses[leader].term}"
@@ -97,11 +99,11 @@ def check_health(cluster: ClusterStatus) -> Health:
 def check_store_health(store: StoreStatus) -> Health:
     """Return the health of a sharded store: which shards are served, and the problems of groups."""
     places, configuration = store.places, store.configuration
-    if configuration is None:
-        return Health(CRITICAL, ("No replica answers: is the store up?",))
     unserved = len([place for place in places if place.holder == NO_GROUP])
     moving = len([place for place in places if place.state == MOVING])
-    if unserved:
+    if configuration is None:
+        sentences, level = ["No leader reports where the shards are."], CRITICAL
+    elif unserved:
         sentences, level = [f"{unserved:,} of {len(places):,} shards are not served."], CRITICAL
     else:
         holders = len({place.holder for place in places})
@@ -111,7 +113,7 @@ def check_store_health(store: StoreStatus) -> Health:
         sentences.append(f"{moving:,} {'shards are' if moving > 1 else 'shard is'} moving.")
     for name, cluster in store.clusters.items():
         health = check_health(cluster)
-        has_left = name.isdecimal() and int(name) not in configuration.groups
+        has_left = configuration and name.isdecimal() and int(name) not in configuration.groups
         if health.level == OK or (has_left and not unserved):
             continue
         level = CRITICAL if level == CRITICAL else WARNING
@@ -142,5 +144,7 @@ def _replica_warnings(cluster: ClusterStatus) -> Iterator[str]:
     for number, status in sorted(cluster.statuses.items()):
         if status.lost:
             yield f"Replica {number} repairs its log, and does not vote before."
-        if (lag := commit - status.applied) > LAG_ENTRIES:
+        if progress := snapshot_progress(status):
+            yield f"Replica {number} {progress.describe()}."
+        elif (lag := commit - status.applied) > LAG_ENTRIES:
             yield f"Replica {number} is {lag:,} entries behind."

@@ -17,11 +17,13 @@ from engine.replica.client_messages import GetStatus, Status
 from engine.rpc import RetryingCall
 from engine.runtime.blocking_client import CallRunner
 from engine.sansio import SECOND, Link, Nanos
+from engine.shards.admin.outages import GroupOutages, find_outages
 
 POLL_TIMEOUT: Nanos = SECOND * 4 // 5
 """Time limit for all replies. A stopped replica accepts connections but does not reply."""
 CONNECT_TIMEOUT: Nanos = 3 * SECOND
 """Time limit for the first poll over a network, which includes name lookups and handshakes."""
+NO_OUTAGES = GroupOutages()
 
 Cluster = str | Callable[[], ClusterEndpoints]
 """Cluster to poll: either its location, as `resolve_cluster` accepts it, or a function that returns
@@ -40,7 +42,8 @@ class ProcessStats(Record):
 class ClusterStatus(Record):
     """Status of a cluster at one time of the monotonic clock; statuses are by replica ID.
 
-    `problem` is the reason why there is no status, "" if there is one.
+    `problem` is the reason why there is no status, "" if there is one. `outages` explains the
+    replicas that have not answered.
     """
 
     time: float
@@ -48,6 +51,7 @@ class ClusterStatus(Record):
     statuses: Mapping[int, Status]
     processes: Mapping[int, ProcessStats]
     problem: str = ""
+    outages: GroupOutages = NO_OUTAGES
 
     @property
     def leader(self) -> int:
@@ -162,7 +166,8 @@ class StatusPoller(Closeable):
             if (stats := _reported_stats(status) or (cluster.folder and process_stats(status.pid)))
         }
         problem = str(cluster.explain_refusal(RefusedError(self._refusal))) if self._refusal else ""
-        return ClusterStatus(now, members, statuses, processes, problem)
+        outages = NO_OUTAGES if problem else find_outages(cluster, statuses)
+        return ClusterStatus(now, members, statuses, processes, problem, outages)
 
     def ask(self, requests: Mapping[str, Any]) -> dict[str, Any]:
         """Send a request to each of these admin endpoints, and return the replies by endpoint. Each

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from heapq import nlargest
 from typing import Any
 
 from engine.kv.server.slowlog import SLOWLOG_MAX
 from engine.kv.sharding import NO_GROUP
-from engine.shards.admin.shard_map import MOVING, SERVING
+from engine.shards.admin.shard_map import MOVING, SERVING, UNREACHABLE
 from engine.web.dashboard_data import DashboardData, RequestRates, format_rates, status_changes
 from engine.web.health import check_store_health
 from engine.web.latency_history import KINDS, LatencyHistory
@@ -25,7 +25,8 @@ class StoreDashboardData:
 
     For an unsharded store, the JSON is that of `DashboardData`. For a sharded store it has the same
     keys, but its figures are sums over all groups, and it lists the replicas and slow requests of
-    all groups, each with its `group`. `leader` and `term` are those of the first group.
+    all groups, each with its `group`. `leader` and `term` are those of the first group. A sum
+    is unknown if the figure of any group is, except of a group that has left and holds no shard.
 
     Two keys are added in both cases. `shards` is the shard map, or None if there is none.
     `latencies` covers all groups, but not the shard controller.
@@ -68,24 +69,35 @@ class StoreDashboardData:
             return {**states[""], "latencies": latencies, "shards": None}
         groups = {name: state for name, state in states.items() if name != CONTROLLER}
         health = check_store_health(latest)
+        needed = {name: state for name, state in groups.items() if _is_needed(latest, int(name))}
         figures: Counter[str] = Counter()
-        for state in groups.values():
-            figures.update(state["figures"])
-        rates = _sum_rates([self._clusters[name].rates for name in groups])
+        if all(state["figures"] for state in needed.values()):
+            for state in groups.values():
+                figures.update(state["figures"])
+        rates = _sum_rates([self._clusters[name].rates for name in needed])
+        periods = [state["slow_seconds"] for state in needed.values()]
         slow = sorted(_join_rows(groups, "slow"), key=lambda row: row["seconds_ago"])
         first = min(groups, key=int)
         return {
             **groups[first],
             "level": health.level,
             "sentences": health.sentences,
-            "revision": _sum([state["revision"] for state in groups.values()]),
+            "revision": _sum([state["revision"] for state in needed.values()]),
             "figures": dict(figures),
             "replicas": _join_rows(states, "replicas"),
             "speeds": format_rates(latest.clusters[first].time, rates),
             "latencies": latencies,
             "slow": slow[:SLOWLOG_MAX],
+            "slow_seconds": None if None in periods else min(periods, default=None),
             "shards": _shards_as_json(latest),
         }
+
+
+def _is_needed(status: StoreStatus, group: int) -> bool:
+    """Return whether a group may have some of the store's data."""
+    if status.configuration is None or group in status.configuration.groups:
+        return True
+    return any(place.holder in (group, NO_GROUP) for place in status.places)
 
 
 def _join_rows(groups: Mapping[str, dict[str, Any]], key: str) -> list[dict[str, Any]]:
@@ -108,15 +120,16 @@ def _sum_rates(groups: Iterable[Iterable[RequestRates]]) -> list[RequestRates]:
     ]
 
 
-def _sum[Number: (int, float)](values: Iterable[Number | None]) -> Number | None:
-    """Return the sum of the known values, or None if none is known."""
+def _sum[Number: (int, float)](values: Sequence[Number | None]) -> Number | None:
+    """Return the sum of the values, or None if one of them is unknown or there are none."""
     known = [value for value in values if value is not None]
-    return sum(known[1:], known[0]) if known else None
+    return sum(known[1:], known[0]) if known and len(known) == len(values) else None
 
 
 def _shards_as_json(status: StoreStatus) -> dict[str, Any] | None:
     """Return the shard map for the dashboard: totals for each group, and the location and state of
-    individual shards. Shards that no group serves are counted under group 0.
+    individual shards. Shards that no group serves are counted under group 0. The keys and
+    bytes of that group are unknown, like those of a group that has not reported its shards.
 
     At most `PLACES_MAX` shards are listed individually: first those that are moving or not served,
     then the largest.
@@ -142,6 +155,10 @@ def _shards_as_json(status: StoreStatus) -> dict[str, Any] | None:
         row["served"] += 1
         row["keys"] += place.keys or 0
         row["bytes"] += place.bytes or 0
+    unreported = {place.owner for place in status.places if place.state == UNREACHABLE}
+    for group, row in groups.items():
+        if row["leader"] is None or (group in unreported and not row["served"]):
+            row["keys"] = row["bytes"] = None
     if not groups[NO_GROUP]["served"]:
         del groups[NO_GROUP]
     shown = nlargest(PLACES_MAX, status.places, lambda one: (one.state != SERVING, one.bytes or 0))

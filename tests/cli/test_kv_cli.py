@@ -560,6 +560,8 @@ def test_admin_verbs_report_unreachable_endpoints(
     assert (ran.code, ran.out.count("\n")) == (0, 4), ran
     assert ran.out.startswith(f"replica 1: no answer at {gone}\n")
     one = json_result(cli("status", *some, "--json"))["replicas"][0]
+    assert "read the log of `engine kv serve`" in one.pop("advice")
+    assert (one.pop("state"), one.pop("log")) == ("unknown", None)
     assert one == {"id": 1, "member": None, "client": None, "reachable": False}
     assert cli("member", "list", *some).out.startswith("1\tno answer\n2\tipc://")
     assert json_result(cli("hash", *some, "--json"))["replicas"][0] == {
@@ -782,7 +784,12 @@ def test_cluster_recovers_after_supervisor_is_killed(tmp_path: Path) -> None:
             made.supervisor.kill()
             eventually(lambda: not any(map(is_running, alive)), "the replicas to end")
         ran = engine("kv", "status", "--cluster", made.dir, "--timeout", "0.2")
-        assert (ran.code, ran.err) == (4, "engine: No leader: 0 of 3 replicas reachable.\n")
+        assert ran.code == 4
+        assert ran.err.splitlines() == [
+            "engine: warning: No supervisor runs replicas 1, 2 and 3 (it has ended without "
+            f"`down`): run `engine kv up --dir {made.dir}`.",
+            "engine: No leader: 0 of 3 replicas reachable.",
+        ]
         assert ran.out.count("no answer at ipc://") == 3
         ran = engine("kv", "put", "k", "v", "--cluster", made.dir, "--timeout", "0.2")
         assert (ran.code, ran.err) == (4, "engine: 0 of 3 replicas reachable: nothing was done.\n")
@@ -806,7 +813,8 @@ def test_no_restart_leaves_killed_replicas_down(tmp_path: Path, cli: InProcess) 
         output = json_result(cli("status", *at, "--json"))
         assert output["leader"] not in (None, dead)
         (gone,) = [one for one in output["replicas"] if one["id"] == dead]
-        assert gone == {key: gone[key] for key in ("id", "member", "client")} | {"reachable": False}
+        known = {key: gone[key] for key in ("id", "member", "client", "state", "log", "advice")}
+        assert gone == known | {"reachable": False}
         ran = cli("status", *at)
         assert ran.code == 0
         assert f"replica {dead}: no answer at ipc://" in ran.out
@@ -820,7 +828,7 @@ def test_no_restart_leaves_killed_replicas_down(tmp_path: Path, cli: InProcess) 
         eventually(leader_is_lost, description="the last replica to notice")
         few = "1 of 3 replicas reachable"
         ran = cli("status", *at)
-        assert ran.err == f"engine: No leader: {few}.\n"
+        assert ran.err.endswith(f"which may lose writes.\nengine: No leader: {few}.\n")
         ran = cli("status", *at, "--json")
         output = json.loads(ran.out)
         assert (ran.code, output["leader"], output["error"]) == (4, None, f"No leader: {few}.")

@@ -195,7 +195,7 @@ def test_mistakes_are_explained_in_one_sentence(
 def test_folder_without_a_store_is_named(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    for words in (["status"], ["down"], ["join"], ["move", "0", "1"], ["query"]):
+    for words in (["status"], ["join"], ["move", "0", "1"], ["query"]):
         ran = Commands(str(tmp_path), capsys).run(*words)
         expected = f"{tmp_path} has no store: create one with `engine shards up --dir {tmp_path}`."
         assert (ran.code, ran.out, ran.err) == (3, "", f"engine: {expected}\n")
@@ -209,8 +209,7 @@ def test_store_continues_from_disk(
 ) -> None:
     """It is stopped, started until Ctrl-C, and is down afterwards, with a group that has joined."""
     configuration = commands.json("query")
-    assert "only group 1 was stopped" in engine("kv", "down", "--cluster", commands.folder).err
-    assert commands.run("down").code == 0
+    assert engine("kv", "down", "--cluster", commands.folder) == (0, "", "")
     assert commands.run("down").err == f"engine: No store is up in {commands.folder}.\n"
     assert "is down: start it with `engine shards up --dir" in commands.run("status").err
     with programs(tmp_path) as start_program:

@@ -19,7 +19,13 @@ import pytest
 from support import eventually
 
 from engine.errors import EngineError
-from engine.kv.admin.cluster_control import get_statuses, is_listening, stop_cluster, supervisor_pid
+from engine.kv.admin.cluster_control import (
+    get_statuses,
+    is_listening,
+    stop_cluster,
+    stop_clusters,
+    supervisor_pid,
+)
 from engine.kv.cluster_config import ReplicaInfo, load_cluster
 from engine.replica.client_messages import Status
 
@@ -104,6 +110,7 @@ def stopped_and_checked(root: Path) -> Iterator[str]:
         try:
             yield str(root)
         finally:
+            checks.callback(stop_clusters, list(map(str, root.rglob("shards/supervisor"))))
             for folder in [path.parent for path in root.rglob("cluster.json")]:
                 with suppress(EngineError):  # it is being removed
                     if pid := supervisor_pid(str(folder)):

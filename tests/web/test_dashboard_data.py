@@ -19,10 +19,14 @@ def count(writes: int, reads: int = 0) -> dict[str, int]:
 def test_rates_are_summed_over_replicas() -> None:
     data = DashboardData("store")
     data.add_sample(
-        cluster_status(status(1, counters=count(1000, 50)), status(2, counters=count(7)), at=10)
+        cluster_status(
+            status(1, "leader", counters=count(1000, 50)), status(2, counters=count(7)), at=10
+        )
     )
     data.add_sample(
-        cluster_status(status(1, counters=count(1300, 50)), status(2, counters=count(9, 4)), at=12)
+        cluster_status(
+            status(1, "leader", counters=count(1300, 50)), status(2, counters=count(9, 4)), at=12
+        )
     )
     assert [*data.rates] == [RequestRates(12, 151, 2)]
 
@@ -35,8 +39,10 @@ def test_first_sample_gives_no_rate() -> None:
 
 def test_restarted_replica_counts_from_its_start() -> None:
     data = DashboardData("store")
-    data.add_sample(cluster_status(status(1, counters=count(1000)), at=10))
-    data.add_sample(cluster_status(status(1, pid=7, up_ms=500, counters=count(30)), at=12))
+    data.add_sample(cluster_status(status(1, "leader", counters=count(1000)), at=10))
+    data.add_sample(
+        cluster_status(status(1, "leader", pid=7, up_ms=500, counters=count(30)), at=12)
+    )
     assert data.rates[-1].writes == 15
 
 
@@ -44,17 +50,21 @@ def test_requests_served_while_unreachable_are_not_counted() -> None:
     """Otherwise an hour of requests would count for one second once the replica is reachable
     again."""
     data = DashboardData("store")
-    data.add_sample(cluster_status(status(1, counters=count(0)), at=10))
+    data.add_sample(cluster_status(status(1, "leader", counters=count(0)), at=10))
     data.add_sample(
-        cluster_status(status(1, counters=count(10)), status(2, counters=count(100_000)), at=11)
+        cluster_status(
+            status(1, "leader", counters=count(10)), status(2, counters=count(100_000)), at=11
+        )
     )
     assert data.rates[-1].writes == 10
 
 
 def test_newly_started_replica_is_counted() -> None:
     data = DashboardData("store")
-    data.add_sample(cluster_status(status(1, counters=count(0)), at=10))
-    data.add_sample(cluster_status(status(1), status(2, up_ms=400, counters=count(6)), at=11))
+    data.add_sample(cluster_status(status(1, "leader", counters=count(0)), at=10))
+    data.add_sample(
+        cluster_status(status(1, "leader"), status(2, up_ms=400, counters=count(6)), at=11)
+    )
     assert data.rates[-1].writes == 6
 
 
@@ -101,8 +111,10 @@ def test_dashboard_state_serializes_to_json() -> None:
 
 def test_restart_with_the_same_pid_counts_from_zero() -> None:
     data = DashboardData("store")
-    data.add_sample(cluster_status(status(1, counters={"write_requests": 900}), at=1))
-    data.add_sample(cluster_status(status(1, counters={"write_requests": 5}, up_ms=300), at=2))
+    data.add_sample(cluster_status(status(1, "leader", counters={"write_requests": 900}), at=1))
+    data.add_sample(
+        cluster_status(status(1, "leader", counters={"write_requests": 5}, up_ms=300), at=2)
+    )
     assert data.rates[-1] == RequestRates(2, 5, 0)
 
 
@@ -156,9 +168,35 @@ def test_missing_cluster_serializes_to_json() -> None:
 @pytest.mark.parametrize("missing", ["write_requests", "read_requests"])
 def test_missing_counter_of_older_version_counts_as_zero(missing: str) -> None:
     """Replicas of an older version may lack a counter."""
-    state = status(1)
+    state = status(1, "leader")
     state = state._replace(counters=tuple(one for one in state.counters if one[0] != missing))
     data = DashboardData("store")
     data.add_sample(cluster_status(state, at=1))
     data.add_sample(cluster_status(state, at=2))
     assert data.rates[-1] == RequestRates(2, 0, 0)
+
+
+def test_survivor_without_a_leader_reports_no_figures() -> None:
+    """After a restart it has applied nothing, and would show 0 keys."""
+    data = DashboardData("store")
+    for at in (1, 2):
+        data.add_sample(cluster_status(status(2, commands=0, figures=(("keys", 0),)), at=at))
+    state = data.as_json(2)
+    assert (state["figures"], state["revision"], state["slow_seconds"]) == ({}, None, None)
+    assert (state["speeds"]["writes"], state["replicas"][1]["log_behind"]) == ([None], None)
+
+
+def test_slow_requests_are_known_only_since_the_last_restart() -> None:
+    data = DashboardData("store")
+    data.add_sample(cluster_status(status(1, up_ms=4000), status(2, "leader"), status(3)))
+    assert data.as_json(10)["slow_seconds"] == 4
+
+
+def test_snapshot_transfer_is_shown() -> None:
+    figures = ("snapshot_received_bytes", 1 << 20), ("snapshot_total_bytes", 4 << 20)
+    data = DashboardData("store")
+    data.add_sample(cluster_status(status(1, "leader"), status(2), status(3, figures=figures)))
+    state = data.as_json(10)
+    assert state["sentences"][1:] == ("Replica 3 receives a snapshot: 1.0 MiB of 4.0 MiB (25 %).",)
+    transfers = [row["snapshot_transfer"] for row in state["replicas"]]
+    assert transfers == [None, None, {"received_bytes": 1 << 20, "total_bytes": 4 << 20}]

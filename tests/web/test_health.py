@@ -44,7 +44,7 @@ def healthy_except(number: int, **others: object) -> tuple[Status, ...]:
             "Nothing can be written: 1 of 3 voters reachable, 2 needed; replicas 1 and 3 do not "
             "answer.",
         ),
-        (cluster_status(), CRITICAL, "No replica answers: is the store up?"),
+        (cluster_status(), CRITICAL, "No replica answers."),
         (cluster_status(problem="store has no store."), CRITICAL, "store has no store."),
         (
             cluster_status(*healthy_except(2, full=True)),

@@ -55,12 +55,12 @@ def store_status(
         (
             store_status(*PLACES[:2], LOST, second=SILENT),
             CRITICAL,
-            "1 of 3 shards are not served. Group 2: No replica answers: is the store up?",
+            "1 of 3 shards are not served. Group 2: No replica answers.",
         ),
         (
             store_status(*PLACES, controller=SILENT),
             WARNING,
-            "2 groups serve all 3 shards. Shard controller: No replica answers: is the store up?",
+            "2 groups serve all 3 shards. Shard controller: No replica answers.",
         ),
         (
             store_status(*PLACES[:2], members=1, second=SILENT),
@@ -70,7 +70,8 @@ def store_status(
         (
             StoreStatus(1.0, {"1": SILENT, CONTROLLER: SILENT}),
             CRITICAL,
-            "No replica answers: is the store up?",
+            "No leader reports where the shards are. Group 1: No replica answers. Shard "
+            "controller: No replica answers.",
         ),
     ],
     ids=["good", "one", "moving", "unserved", "controller", "left", "down"],
@@ -89,7 +90,10 @@ def test_groups_are_merged() -> None:
     data = StoreDashboardData("store")
     for at, writes in ((10.0, 0), (12.0, 100)):
         busy = cluster_status(status(1, "leader", counters=count(writes), slow=(slow(1, 50),)))
-        first, second = busy, busy._replace(statuses={1: status(1, counters=count(3 * writes))})
+        first, second = (
+            busy,
+            busy._replace(statuses={1: status(1, "leader", counters=count(3 * writes))}),
+        )
         controller = cluster_status(status(1, "leader", counters=count(writes)))
         clusters = {"first": first, "second": second, "controller": controller}
         data.add_sample(store_status(*PLACES[:2], MOVES, at=at, **clusters))
@@ -116,6 +120,24 @@ def test_unserved_shards_belong_to_group_0() -> None:
     data.add_sample(store_status(*PLACES[:2], LOST, second=SILENT))
     groups = as_json(data, 10)["shards"]["groups"]
     assert [(row["group"], row["served"]) for row in groups] == [(0, 1), (1, 2), (2, 0)]
+
+
+def test_figures_of_a_silent_group_and_all_totals_are_unknown() -> None:
+    data = StoreDashboardData("store")
+    for at in (10.0, 11.0):
+        data.add_sample(store_status(*PLACES[:2], LOST, at=at, second=SILENT))
+    state = as_json(data, 11)
+    sizes = [(row["keys"], row["bytes"]) for row in state["shards"]["groups"]]
+    assert sizes == [(None, None), (2, 20), (None, None)]
+    assert (state["figures"], state["revision"], state["slow_seconds"]) == ({}, None, None)
+    assert state["speeds"]["writes"] == [None]
+
+
+def test_group_that_has_left_does_not_make_totals_unknown() -> None:
+    data = StoreDashboardData("store")
+    data.add_sample(store_status(*PLACES[:2], members=1, second=SILENT))
+    state = as_json(data, 10)
+    assert (state["figures"]["keys"], state["slow_seconds"]) == (5, 3600)
 
 
 def test_only_some_of_very_many_shards_are_listed() -> None:

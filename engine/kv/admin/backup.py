@@ -97,8 +97,8 @@ def save(
     statuses = [endpoints.wait_for_leader()[1]] if endpoints.file else endpoints.statuses().values()
     if any("shards" in dict(status.figures) for status in statuses):
         raise RefusedError(
-            "This store is a group of a sharded one, and has only a part of the keys: back up the "
-            "whole store with `engine shards backup`."
+            "This store is a group of a sharded one, and has only a part of the keys: name the "
+            "folder or the cluster file of the whole store."
         )
     clients = endpoints.folder or [status.clients for status in statuses]
     if endpoints.file is not None:
@@ -203,9 +203,7 @@ def _restoring(path: str, folder: str) -> Iterator[tuple[Snapshot, Iterator[byte
     file, backup = open_backup(path)
     with closing(file):
         if next(read_file_chunks(file, backup), b"")[:1] not in (bytes((HEAD,)), BINDING_CHUNK):
-            raise RefusedError(
-                f"{path} is a backup of a sharded store: restore it with `engine shards restore`."
-            )
+            raise DamagedData(path, 0, "it is not a backup of a plain store")
         clock = time_ns()
         for _ in _restored_chunks(read_file_chunks(file, backup), clock):
             pass  # check the whole backup before creating anything

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
+from engine.kv.admin.supervisor_record import remove_record
 from engine.kv.cluster_config import SHUTDOWN_SECONDS, ReplicaInfo, load_cluster, lock_directory
 from engine.kv.messages import VERSION_PREFIX
 from engine.kv.socket_directory import has_listener
@@ -114,11 +115,16 @@ def stop_clusters(folders: Iterable[str]) -> list[int]:
     """Stop the clusters that are up in these folders, and return the pids of their supervisors. All
     are signalled before any is waited for, since a stopping Redis gateway may still have to send
     confirmations to the other groups."""
-    pids = {folder: pid for folder in folders if (pid := supervisor_pid(folder))}
+    pids = {}
+    for folder in folders:
+        remove_record(folder)  # also of a supervisor that has died, which would be restarted
+        if os.path.exists(os.path.join(folder, "lock")) and (pid := supervisor_pid(folder)):
+            pids[folder] = pid
     for pid in pids.values():
         _send_signal(pid, signal.SIGTERM)
     for folder, pid in pids.items():
         _wait_for_supervisor(folder, pid)
+        remove_record(folder)  # it may have been written again before the signal arrived
     return list(pids.values())
 
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Callable
+from contextlib import closing
 from time import monotonic
 from typing import TYPE_CHECKING
 
@@ -20,6 +21,7 @@ from engine.runtime.systemd import SystemdNotifier
 
 if TYPE_CHECKING:
     from engine.kv.admin.supervisor import ReplicaSupervisor
+    from engine.kv.admin.supervisor_record import RecordWriter
     from engine.replica.client_messages import Status
 
 POLL_SECONDS = 0.05
@@ -70,19 +72,27 @@ class SignalReceiver:
 
 
 def run_until_signal(
-    supervisor: ReplicaSupervisor, on_leader: Callable[[ReplicaSupervisor], None]
+    supervisor: ReplicaSupervisor,
+    on_leader: Callable[[ReplicaSupervisor], None],
+    record: RecordWriter,
 ) -> None:
     """Run a cluster until SIGINT or SIGTERM, and call `on_leader` once it has a leader. Raises
     EngineError if the startup fails."""
     for replica in supervisor.replicas:
         supervisor.reserve_ports(replica)  # a port in use is fatal only now, not at a restart
     health = Health("waiting for a leader")
-    with SignalReceiver() as signals, SystemdNotifier(health) as systemd:
+    with (
+        SignalReceiver() as signals,
+        SystemdNotifier(health) as systemd,
+        closing(supervisor),  # here, where a further signal cannot interrupt it
+        closing(record),
+    ):
         start: ClusterStart | None = ClusterStart(supervisor)
         while not (received := signals.pop_received()) & {signal.SIGINT, signal.SIGTERM}:
             if signal.SIGHUP in received:
                 supervisor.reload_cluster()
             seconds = supervisor.check()
+            record.update(supervisor.child_records())
             if start is not None:
                 seconds = POLL_SECONDS
                 if start.has_leader():
@@ -94,8 +104,8 @@ def run_until_signal(
                 running = sum(1 for child in supervisor.children.values() if child.pid)
                 health.report(True, f"{running} of {len(supervisor.children)} replicas run")
             supervisor.wait(seconds, signals.wakeup_fd)
-        # The death of a parent with threads raises the signal again, which would interrupt the
-        # cleanup.
+        # The death of a parent with threads raises the signal again, which would change the exit
+        # code.
         parent_death_signal(0)
         systemd.stopping()
         log_info("stopping: the supervisor has received a signal")

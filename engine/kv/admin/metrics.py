@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from engine.kv.admin.cluster_control import current_leader
+from engine.kv.admin.snapshot_progress import RECEIVED, TOTAL
 from engine.kv.admin.status_warnings import check_replica
 from engine.kv.class_data import HALTED, NO_SNAPSHOTS
 from engine.record import Record
@@ -81,6 +82,11 @@ SHARD_GAUGES = {
     "arriving_shards": "Shards that the group copies from another one, to take them over.",
 }
 """Help text of each gauge that only the groups of a sharded store report."""
+TRANSFER_GAUGES = {
+    RECEIVED: "Bytes that have arrived of the snapshot that the replica is receiving.",
+    TOTAL: "Size of the snapshot that the replica is receiving.",
+}
+"""Help text of each gauge that a replica reports only while it receives a snapshot."""
 CLASS_GAUGES = {
     HALTED: "1 after the replicas of a class were found to differ.",
     NO_SNAPSHOTS: "1 while a class has state that a snapshot would lose.",
@@ -196,7 +202,9 @@ def _add_cluster(text: MetricsText, sample: ClusterSample) -> None:
     ]
     text.add("role", "1 for the current role of the replica.", roles)
     _add_followers(text, replicas, statuses)
-    for name, description in (FIGURE_GAUGES | SHARD_GAUGES | CLASS_GAUGES).items():
+    for name, description in (
+        FIGURE_GAUGES | SHARD_GAUGES | CLASS_GAUGES | TRANSFER_GAUGES
+    ).items():
         text.add(name, description, _rows(known, "figures", name))
     for name, (gauge, description) in COUNTERS_AS_GAUGES.items():
         text.add(gauge, description, _rows(known, "counters", name))
@@ -264,7 +272,8 @@ def _add_followers(
 
 
 def metric_names() -> set[str]:
-    """Return the names of all metrics, except those of classes, Redis and connections."""
+    """Return the names of all metrics, except those of classes, Redis, connections and the
+    transfer of a snapshot."""
     names = {"up", "role", "follower_lag_entries", "follower_silent_seconds", "votes"}
     names |= STATUS_GAUGES.keys() | FIGURE_GAUGES.keys() | PROCESS_METRICS.keys()
     names |= {*SHARD_GAUGES, *RESOURCE_GAUGES, SNAPSHOT_OVERDUE, "warning"}

@@ -28,7 +28,7 @@ Figures = Mapping[str, int]
 
 class Problem(Record):
     """Texts from which a warning is built. They appear in the form "`what` on replica 1
-    (`details`): `advice`"."""
+    (`details`): `advice`". If `what` contains `{}`, the replicas are named there instead."""
 
     what: str
     details: str
@@ -49,7 +49,9 @@ class StatusWarning(Record):
         what, details, advice = self.problem
         group = "" if self.part is None else f" of {part_name(self.part)}"
         details = f" ({details})" if details else ""
-        return f"{what} on {replica_names(self.replicas)}{group}{details}: {advice}."
+        names = replica_names(self.replicas) + group
+        text = what.replace("{}", names) if "{}" in what else f"{what} on {names}"
+        return f"{text[0].upper()}{text[1:]}{details}: {advice}."
 
     def as_json(self) -> dict[str, object]:
         group = {} if self.part is None else {"group": self.part or "controller"}

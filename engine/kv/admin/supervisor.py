@@ -17,6 +17,7 @@ from typing import IO, TYPE_CHECKING
 
 from engine.errors import EngineError, NotFoundError, RefusedError
 from engine.kv.admin.log_rotation import SUPERVISOR_LOG, rotate_if_large
+from engine.kv.admin.supervisor_record import FAILING, RESTARTING, RUNNING, STOPPED, ChildRecord
 from engine.kv.cluster_config import (
     SHUTDOWN_SECONDS,
     ReplicaInfo,
@@ -33,6 +34,7 @@ from engine.runtime.stderr_log import log_error, log_info, log_warning
 from engine.runtime.system import pidfd_open
 from engine.runtime.systemd import without_systemd
 from engine.storage.files import is_disk_full
+from engine.terminal import quote_path
 
 if TYPE_CHECKING:
     import subprocess
@@ -41,6 +43,10 @@ RESTART_DELAYS = (0.0, 0.2, 1.0, 5.0)
 """Delays before a replica is restarted, by the number of its exits within the last minute."""
 CHECK_SECONDS = 1.0
 """Longest time between two checks of the replicas and the folder."""
+SETTLED_SECONDS = 10.0
+"""Time for which a process must run before its start counts as successful."""
+FAILED_STARTS_MAX = 2
+"""A process counts as failing if more than this many starts in a row have failed."""
 
 
 class SupervisedReplica:
@@ -56,6 +62,10 @@ class SupervisedReplica:
         """Position in the log file at which the messages of this process begin."""
         self.exit_code = 0
         self.last_error = ""
+        self.reason = ""
+        """Description of the last exit, or of the last failure to start."""
+        self.started_at = 0.0
+        self.failed_starts = 0
 
     @property
     def pid(self) -> int:
@@ -66,6 +76,21 @@ class SupervisedReplica:
     def has_stopped(self) -> bool:
         """Return whether the replica has exited and will not be restarted."""
         return self.process is None and self.start_at is None
+
+    def record_end(self, reason: str, now: float) -> None:
+        """Record that the process has exited, or could not be started."""
+        self.reason = reason
+        is_early = now - self.started_at < SETTLED_SECONDS
+        self.failed_starts = self.failed_starts + 1 if is_early else 0
+
+    def as_record(self, now: float) -> ChildRecord:
+        if self.has_stopped:
+            state = STOPPED
+        elif not self.reason or (self.pid and now - self.started_at >= SETTLED_SECONDS):
+            state = RUNNING
+        else:
+            state = FAILING if self.failed_starts > FAILED_STARTS_MAX else RESTARTING
+        return ChildRecord(state, self.pid, self.reason)
 
     def schedule_restart(self, now: float) -> None:
         """Schedule the next start, with a longer delay after repeated exits."""
@@ -118,6 +143,11 @@ class ChildSupervisor(ABC):
         starts = [child.start_at for child in self.children.values() if child.start_at is not None]
         return min([CHECK_SECONDS, *[start_at - now for start_at in starts]])
 
+    def child_records(self) -> dict[int, ChildRecord]:
+        """Return the state of each supervised process."""
+        now = monotonic()
+        return {number: child.as_record(now) for number, child in self.children.items()}
+
     def _keep_children(self, numbers: Collection[int]) -> None:
         """Supervise exactly the replicas with these ids: stop all others, and schedule the start of
         new ones."""
@@ -137,6 +167,7 @@ class ChildSupervisor(ABC):
         detail = f": {child.last_error}" if exit_code > 0 and child.last_error else ""
         log = log_error if exit_code else log_warning
         log(f"{self._name(number)} ended with {reason}{detail}")
+        child.record_end(f"ended with {reason}{detail}", now)
         if exit_code == RefusedError.exit_code:
             self._on_refusal(child, now)
         elif self.restart:
@@ -144,6 +175,7 @@ class ChildSupervisor(ABC):
 
     def _start(self, number: int, child: SupervisedReplica, now: float) -> None:
         """Start a replica. If the system lacks resources, the start is retried later."""
+        child.started_at = now
         try:
             child.process, child.start_at = self._spawn(number, child), None
             if child.exit_times:
@@ -151,20 +183,26 @@ class ChildSupervisor(ABC):
         except (OSError, EngineError) as error:
             detail = getattr(error, "strerror", None) or str(error)
             if detail != child.last_error:
-                log_error(f"{self._name(number)} cannot be started and is retried: {detail}")
+                self._log_failed_start(number, detail)
             child.last_error = detail
+            child.record_end(f"cannot be started: {detail}", now)
             child.schedule_restart(now)
+
+    def _log_failed_start(self, number: int, detail: str) -> None:
+        log_error(f"{self._name(number)} cannot be started and is retried: {detail}")
+
+    def _watched_pids(self) -> list[int]:
+        """Return the processes whose exit ends a `wait`."""
+        return [child.pid for child in self.children.values() if child.pid]
 
     def wait(self, seconds: float, wakeup_fd: int) -> None:
         """Wait until a replica exits, `wakeup_fd` is readable, or the time has passed."""
         poll = select.poll()
         poll.register(wakeup_fd, select.POLLIN)
         fds = []
-        for child in self.children.values():
-            if child.process is None:
-                continue
+        for pid in self._watched_pids():
             try:
-                fds.append(pidfd_open(child.process.pid))
+                fds.append(pidfd_open(pid))
             except OSError:
                 seconds = min(seconds, 0.2)
         for fd in fds:
@@ -290,8 +328,8 @@ class ReplicaSupervisor(ChildSupervisor):
         import subprocess
 
         replica = next(replica for replica in self.replicas if replica.id == number)
-        if is_marked_as_sharded("."):
-            _guard_data(replica._replace(folder=str(number)))
+        if loss := data_loss(self._path, replica):
+            raise RefusedError(f"{loss}: put it back, or {replace_advice(self._path, number)}.")
         self.reserve_ports(replica)
         self._sockets.ensure_exists()
         command = self._command(replica, self._path)
@@ -303,6 +341,12 @@ class ReplicaSupervisor(ChildSupervisor):
 
     def _last_error(self, number: int, child: SupervisedReplica) -> str:
         return last_error_message(f"{number}.log", child.log_offset)
+
+    def _log_failed_start(self, number: int, detail: str) -> None:
+        """Log the failure, also in the replica's own log, to which `status` refers."""
+        super()._log_failed_start(number, detail)
+        with suppress(OSError), open_log(f"{number}.log") as log:
+            log.write(f"engine: not started: {detail}\n".encode(errors="replace"))
 
     def _command(self, replica: ReplicaInfo, path: str) -> list[str]:
         command = [sys.executable, "-P", "-m", "engine_cmd.main", "kv", "serve"]
@@ -325,13 +369,21 @@ class ReplicaSupervisor(ChildSupervisor):
         return command
 
 
-def _guard_data(replica: ReplicaInfo) -> None:
-    """Raise RefusedError if a sharded store's replica has lost its data, since it would start as an
+def data_loss(folder: str, replica: ReplicaInfo) -> str:
+    """Return the loss of data that keeps a replica of the cluster in `folder` from being started,
+    or "". A replica of a sharded store needs its own log too, since it would otherwise start as an
     empty store, or as a member of another group."""
-    if loss := lost_data(replica):
-        raise RefusedError(
-            f"{loss}: put it back, or use `engine kv member replace {replica.id:d}`."
-        )
+    path = os.path.join(folder, str(replica.id))
+    if is_marked_as_sharded(folder) or not os.path.lexists(os.path.join(path, "member")):
+        return lost_data(replica._replace(folder=path))
+    return ""
+
+
+def replace_advice(folder: str, number: int) -> str:
+    """Return the advice to replace a replica of the cluster in `folder`."""
+    if os.path.isdir(os.path.join(folder, "shards")):
+        return f"run `engine kv member replace {number:d} --group 1 --cluster {quote_path(folder)}`"
+    return f"run `engine kv member replace {number:d} --cluster {quote_path(folder)}`"
 
 
 def replica_environment() -> dict[str, str]:

@@ -20,7 +20,7 @@ Shards are in any order. `engine.shards.admin.restore` creates a new store from 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from math import inf
 from time import monotonic, time_ns
@@ -34,7 +34,6 @@ from engine.errors import (
 from engine.kv.admin.backup import fetch_snapshot, open_backup, scratch_folder
 from engine.kv.client.shard_operations import unpack_revisions
 from engine.kv.client.store import Store
-from engine.kv.cluster_config import has_cluster_file
 from engine.kv.sharding import ShardConfiguration, decode_sharding, encode_sharding
 from engine.kv.state.snapshot_codec import HEAD as STORE_HEAD
 from engine.kv.state.snapshot_codec import pack_chunk, unpack_chunk
@@ -49,8 +48,7 @@ from engine.shards.admin.group_records import (
 )
 from engine.shards.admin.shard_map import format_shards
 from engine.shards.deployments.deployment import Deployment
-from engine.shards.deployments.lookup import find_deployment, open_deployment
-from engine.shards.deployments.store_folders import has_cluster
+from engine.shards.deployments.lookup import open_deployment
 from engine.shards.group.group_snapshot import read_served_shards, store_chunks
 from engine.storage.filesystem import LocalDirectory, LocalFile
 from engine.storage.result_file import ResultFile
@@ -91,7 +89,7 @@ def save(
     An existing file is replaced only once the backup is complete. `timeout` limits the wait for
     each group's snapshot. Raises EngineError.
     """
-    store = open_for_backup(folder) if isinstance(folder, str) else folder
+    store = open_deployment(folder) if isinstance(folder, str) else folder
     began, records = time_ns(), collect_records(store)
     origin = BackupOrigin(records.registry.store if records.registry else "", began)
     revisions = _revisions(store, records, timeout)
@@ -109,18 +107,6 @@ def save(
         written = writer.finish()  # reads the file back and verifies it
         file.publish(os.path.join(scratch, written.name))
     return SavedBackup(count, written.size)
-
-
-def open_for_backup(
-    location: str, token: str | None = None, via: Mapping[str, str] | None = None
-) -> Deployment:
-    """Return the sharded store in a folder or a cluster file. Raises EngineError."""
-    store = find_deployment(location, token, via)
-    if store is None and (has_cluster_file(location) or has_cluster(location)):
-        raise RefusedError(
-            f"The store in {location} is not sharded: back it up with `engine kv backup`."
-        )
-    return store or open_deployment(location, token, via)
 
 
 def _revisions(store: Deployment, records: GroupRecords, timeout: float | None) -> list[int]:
@@ -217,6 +203,14 @@ class ShardCollector:
 
 
 # --- reading --------------------------------------------------------------------------------------
+
+
+def is_sharded_backup(path: str) -> bool:
+    """Return whether a backup is that of a sharded store. Raises EngineError if the file is not a
+    backup."""
+    file, backup = open_backup(path)
+    with closing(file):
+        return next(read_file_chunks(file, backup), b"")[:1] == bytes((HEAD,))
 
 
 def read_configuration(file: LocalFile, backup: Snapshot) -> ShardConfiguration:

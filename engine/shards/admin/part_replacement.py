@@ -19,6 +19,7 @@ from engine.errors import ConnectionFailed, RefusedError, UsageError
 from engine.kv.admin.backup import NewCluster
 from engine.kv.admin.cluster_control import stop_cluster
 from engine.kv.admin.force_new_cluster import has_intact_majority
+from engine.kv.admin.supervisor_record import remove_record
 from engine.kv.cluster_config import (
     SHARDED,
     create_directory,
@@ -218,6 +219,7 @@ class Replacement:
         if is_running(path):
             stop_cluster(path)
         stack.enter_context(lock_directory(path))
+        remove_record(path)
         self._set_aside(path)
         count = self._replica_count or old_count
         cluster = stack.enter_context(NewCluster(path, count, FIRST_ENTRY, term))

@@ -4,7 +4,7 @@
 file or endpoints that an operator gives.
 
 * On one machine, `store_folders` checks the store's folders, `store_start` starts the replicas in
-  them, and `local_store` adds and removes groups.
+  them, `store_supervisor` restarts parts that die, and `local_store` adds and removes groups.
 * The modules `host_*` are for a store on several hosts.
 * `endpoint_deployment` is for groups that were started and connected by hand.
 * `neighbours` finds the replicas that share a disk.

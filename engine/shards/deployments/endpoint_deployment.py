@@ -84,6 +84,8 @@ def _following(endpoints: tuple[str, ...], name: str) -> tuple[str, ...]:
         if endpoint.startswith("tcp://"):
             host, _, port = endpoint.rpartition(":")
             found.append(f"{host}:{int(port) + 1}")
+        elif not endpoint.endswith(name):  # a client socket of `engine shards up`
+            found.append(f"{endpoint}.admin")
         else:
             found.append(endpoint.removesuffix(name) + NAMES[NAMES.index(name) + 1])
     return tuple(found)

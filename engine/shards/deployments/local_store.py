@@ -8,12 +8,19 @@ continues the set-up.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import os
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
-from engine.kv.admin.cluster_control import check_releases, stop_cluster, stop_clusters
+from engine.kv.admin.cluster_control import (
+    check_releases,
+    stop_cluster,
+    stop_clusters,
+    supervisor_pid,
+)
 from engine.kv.admin.endpoints import ClusterEndpoints, resolve_cluster
+from engine.kv.admin.supervisor_record import STOPPED
 from engine.kv.cluster_config import has_log, load_cluster, mark_as_sharded
 from engine.kv.part_list import (
     JOINING,
@@ -26,6 +33,7 @@ from engine.kv.part_list import (
     read_part_list,
 )
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
+from engine.shards.admin.outages import supervisor_outage
 from engine.shards.controller import ShardController
 from engine.shards.deployments.deployment import CONTROLLER, Deployment, part_name
 from engine.shards.deployments.store_folders import (
@@ -40,6 +48,7 @@ from engine.shards.deployments.store_folders import (
     record_part,
     remedy,
     restart_set_up,
+    supervisor_folder,
     verify_parts,
 )
 from engine.shards.deployments.store_process import is_running, start_stores
@@ -82,7 +91,11 @@ class LocalDeployment(Deployment):
     def known_problem(self, part: int) -> str:
         if (problem := folder_problem(self.location, part)) or is_running(self.folder_of(part)):
             return problem
-        name = part_name(part) if _running_parts(self.location) else "the store"
+        outage = supervisor_outage(self.folder_of(part))
+        if outage is not None and outage.state != STOPPED:
+            what, details, advice = outage.problem
+            return f"{what.replace('{}', part_name(part))} ({details}): {advice}."
+        name = part_name(part) if has_running_parts(self.location) else "the store"
         return (
             f"{name.capitalize()} in {self.location} is down: start it with `engine shards up "
             f"--dir {quote_path(self.location)}`."
@@ -131,29 +144,34 @@ def whole_store_folder(part: str) -> str | None:
 # --- processes ------------------------------------------------------------------------------------
 
 
-def _running_parts(folder: str) -> dict[int, str]:
-    """Return the folders of the running groups and controller, by number. Groups that were removed
-    but still run are included."""
-    paths = {part: part_folder(folder, part) for part in list_parts(folder)}
-    return {part: path for part, path in paths.items() if is_running(path)}
+def has_running_parts(folder: str) -> bool:
+    """Return whether a group or the controller runs, even a group that was removed."""
+    return any(is_running(part_folder(folder, part)) for part in list_parts(folder))
 
 
-def stop_stores(folder: str) -> list[int]:
-    """Stop all groups, then the controller. Returns the pids of their supervisors. Raises
-    NotFoundError if nothing is up."""
-    group_numbers(folder)  # raises NotFoundError without a store
-    parts = _running_parts(folder)
-    controller = [parts.pop(CONTROLLER)] if CONTROLLER in parts else []
-    pids = stop_clusters(parts.values()) + stop_clusters(controller)
+def stop_stores(folder: str, part: int | None = None) -> list[int]:
+    """Stop the store in a folder: all groups and the controller, or only `part`. Return the pids
+    of their supervisors. Raises NotFoundError if nothing is up."""
+    if not os.path.isdir(folder):
+        raise NotFoundError(f"The folder {folder} does not exist.")
+    if part is not None:
+        return [stop_cluster(part_folder(folder, part))]
+    numbers = [number for number in list_parts(folder) if number != CONTROLLER]
+    *groups, controller = [part_folder(folder, n) for n in (*numbers, CONTROLLER)]
+    pids = [supervisor_pid(path) for path in (*groups, controller) if is_running(path)]
+    # The store's supervisor goes first, so that it restarts nothing. It stops its own parts.
+    stopped = [
+        stop_clusters(paths) for paths in ([supervisor_folder(folder)], groups, [controller])
+    ]
+    pids = list(filter(None, pids)) or stopped[0]
     if not pids:
         raise NotFoundError(f"No store is up in {folder}.")
     return pids
 
 
-def stop_groups_after(folder: str, last_group: int) -> None:
-    """Stop the running groups whose numbers are higher than `last_group`. These are the groups that
-    were added after the store was started."""
-    stop_clusters([path for part, path in _running_parts(folder).items() if part > last_group])
+def stop_parts(folder: str, kept: Collection[int] = ()) -> None:
+    """Stop the groups and the controller all at once, except those in `kept`."""
+    stop_clusters([part_folder(folder, n) for n in list_parts(folder) if n not in kept])
 
 
 def check_running(folder: str) -> None:

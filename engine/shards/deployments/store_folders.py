@@ -5,6 +5,7 @@
         parts.json      the list of groups and their states (`engine.kv.part_list`)
         controllers/    the store of the shard controller
         2/ 3/ …         the other groups
+        supervisor/     lock, log and record of the process that restarts parts
 
 Each group and the controller (the *parts* of the store) is a store of its own, with its own
 supervisor. So an unsharded store can become sharded without being moved, and clients keep using the
@@ -18,6 +19,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from engine.errors import EngineError, NotFoundError
+from engine.kv.admin.supervisor_record import RECORD_FILE
 from engine.kv.cluster_config import (
     DirectoryIdentity,
     ReplicaInfo,
@@ -49,6 +51,10 @@ CONTROLLERS = "controllers"
 
 def controllers_folder(folder: str) -> str:
     return os.path.join(folder, "shards", CONTROLLERS)
+
+
+def supervisor_folder(folder: str) -> str:
+    return os.path.join(folder, "shards", "supervisor")
 
 
 def group_folder(folder: str, group: int) -> str:
@@ -244,7 +250,9 @@ def _has_files(path: str) -> bool:
     refused start leaves behind, such as `lost+found` and `up.log`, do not count."""
     try:
         names = set(os.listdir(path))
-        return bool(names - {"shards", "lock", "up.log", "up.log.1", "lost+found", SPARE})
+        return bool(
+            names - {"shards", "lock", "up.log", "up.log.1", "lost+found", SPARE, RECORD_FILE}
+        )
     except OSError:
         return True
 

@@ -12,6 +12,7 @@ from engine.errors import ConnectionFailed
 from engine.kv.admin.cluster_control import is_listening, replica_pid, supervisor_pid
 from engine.kv.admin.startup_progress import ReplicaProgress, StartupProgress
 from engine.kv.admin.supervisor_process import SupervisorProcess
+from engine.kv.admin.supervisor_record import remove_record
 from engine.kv.cluster_config import SHUTDOWN_SECONDS, check_copy, read_cluster
 from engine.shards.deployments.store_folders import has_cluster
 from engine.terminal import quote_path
@@ -56,7 +57,7 @@ class StoreProcess:
         """Replicas as `engine kv up --json` prints them, once the store serves."""
         if _is_up(folder):
             return
-        arguments = ["kv", "up", "--json", "--only", "--dir", folder, *flags]
+        arguments = ["kv", "up", "--json", "--only", "--restartable", "--dir", folder, *flags]
         arguments += [] if has_cluster(folder) else ["--replicas", str(replica_count)]
         arguments += ["--parent", str(parent)] if parent else []
         self._supervisor = SupervisorProcess(arguments, folder, new_session=not parent)
@@ -70,6 +71,7 @@ class StoreProcess:
         if not self.replicas:
             self._supervisor = None
             if not _is_up(self.folder):  # an interrupted command may have started it meanwhile
+                remove_record(self.folder)
                 reason = report.get("error") or f"see {self.folder}/up.log"
                 raise ConnectionFailed(f"{name} in {self.folder} did not start: {reason}")
 
@@ -82,15 +84,10 @@ class StoreProcess:
         """Return whether the store was started by another process, rather than by this object."""
         return self._supervisor is None
 
-    @property
-    def has_ended(self) -> bool:
-        """Return whether this object has started the store's supervisor, and that supervisor has
-        exited since."""
-        return self._supervisor is not None and self._supervisor.process.poll() is not None
-
     def terminate(self) -> None:
         """Begin to stop the store if this process has started it."""
         if self._supervisor is not None:
+            remove_record(self.folder)
             self._supervisor.process.terminate()
 
     def wait(self) -> None:

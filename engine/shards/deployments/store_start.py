@@ -13,6 +13,7 @@ from engine.errors import (
     RefusedError,
     UsageError,
 )
+from engine.kv.admin.supervisor import replace_advice
 from engine.kv.cluster_config import create_directory, has_log, lost_data, read_cluster
 from engine.kv.part_list import JOINING, NEW, READY, REMOVED, Part, edit_parts
 from engine.kv.sharding import ShardConfiguration
@@ -87,21 +88,16 @@ class StoreStart:
             self.stop()
             raise
 
-    def stop(self, *, with_later_groups: bool = False) -> None:
-        """Stop the groups and the controller that this object started; with `with_later_groups`,
-        also the groups that were added since.
+    def stop(self) -> None:
+        """Stop the groups and the controller that this object started.
 
         All are signalled at the same time, because a Redis gateway that stops may still need the
         other groups, to confirm that popped elements have reached their clients.
         """
         for process in self.processes.values():
             process.terminate()
-        try:
-            if with_later_groups:
-                local_store.stop_groups_after(self._folder, max(self.processes | self.problems))
-        finally:
-            for process in self.processes.values():
-                process.wait()
+        for process in self.processes.values():
+            process.wait()
 
     def errors(self, configuration: ShardConfiguration | None) -> list[EngineError]:
         """Return the errors of the groups and the controller that failed to start. Groups that have
@@ -119,7 +115,7 @@ class StoreStart:
             for group in self._unneeded(configuration)
         ] + [
             f"Replica {replica.id} of {part_name(part)} is not started, since {loss}: put it back, "
-            f"or run `engine kv member replace {replica.id:d} --cluster {quote_path(path)}`."
+            f"or {replace_advice(path, replica.id)}."
             for part, path in paths.items()
             for replica in read_cluster(path)[0]
             if (loss := lost_data(replica))

@@ -75,12 +75,13 @@ function showHealth(level, sentences) {
 function showFacts(status) {
   const { keys, state_bytes, sessions, leases, watchers } = status.figures;
   const shards = status.shards;
+  const noLeader = status.replicas.every(one => one.reachable) ? "none" : "–";
   const rows = [
     ...shards ? [
       ["Groups", number(shards.groups.filter(one => one.member).length)],
       ["Shards", number(shards.count)], ["Moving", number(shards.moving)],
     ] : [
-      ["Leader", status.leader === null ? "none" : "replica " + status.leader],
+      ["Leader", status.leader === null ? noLeader : "replica " + status.leader],
       ["Term", number(status.term)], ["Revision", number(status.revision)],
     ],
     ["Keys", number(keys)],
@@ -141,7 +142,7 @@ function groupCells(one, shown) {
   const details = [];
   if (one.group && one.owned !== one.served) details.push("owns " + number(one.owned));
   if (shown < one.served) details.push("the largest are shown");
-  const shards = [number(one.served), details.join(", ")];
+  const shards = [one.group && one.keys === null ? "–" : number(one.served), details.join(", ")];
   if (!one.group) return [["none", "not served"], ["–", ""], ["–", ""], shards];
   const state = one.leader ? "replica " + one.leader + " leads" : "no leader";
   return [
@@ -194,12 +195,12 @@ function replicaName({ group }, id) {
   return (group === "controller" ? group : "group " + group) + ", replica " + id;
 }
 
-/* Return [text, details, lag if any] for each column. */
+/* Return [text, details, lag if any, percent of a transfer if any] for each column. */
 function replicaCells(one) {
   const name = one.group === undefined ? String(one.id) : replicaName(one, one.id);
   const id = [name, [one.host, one.reachable && "pid " + one.pid].filter(Boolean).join(", ")];
   if (!one.reachable)
-    return [id, ["does not answer", membershipText(one)], ...Array(6).fill(["–", ""])];
+    return [id, [one.summary ?? "does not answer", membershipText(one)], ...Array(6).fill(["–", ""])];
   const role = one.seat === "voter" ? one.role : membershipText(one);
   const details = [];
   if (one.lost) details.push("repairs its log");
@@ -209,7 +210,9 @@ function replicaCells(one) {
   return [
     id,
     [role, ["term " + number(one.term), "up " + duration(one.up_seconds), ...details].join(", ")],
-    [number(one.last), lagText(one.log_behind), one.log_behind],
+    one.snapshot_transfer
+      ? transferCell(one.snapshot_transfer)
+      : [number(one.last), lagText(one.log_behind), one.log_behind],
     [number(one.applied), lagText(one.applied_behind), one.applied_behind],
     [bytes(one.disk_bytes), "log " + bytes(one.log_bytes)],
     [bytes(one.resident_bytes), ""],
@@ -220,7 +223,13 @@ function replicaCells(one) {
 
 const membershipText = one =>
   ({ learner: "learner, no vote yet", none: "no member" })[one.seat] ?? "";
-const lagText = count => count ? number(count) + " behind" : "up to date";
+const lagText = count => count == null ? "" : count ? number(count) + " behind" : "up to date";
+
+function transferCell({ received_bytes: received, total_bytes: total }) {
+  if (!total) return ["snapshot", bytes(received) + " so far"];
+  const percent = Math.floor(100 * received / total);
+  return [`snapshot ${percent}\u00a0%`, `${bytes(received)} of ${bytes(total)}`, Infinity, percent];
+}
 
 function showReplicas(status) {
   const items = status.replicas.map(one => [[one.group, one.id].join("/"), one]);
@@ -245,13 +254,13 @@ function addReplicaRow(body, id) {
   return row;
 }
 
-function fillCell(cell, [text, details, lag]) {
+function fillCell(cell, [text, details, lag, percent]) {
   setText(cell.querySelector("b"), text);
   setText(cell.querySelector("small"), details);
   const bar = cell.querySelector(".bar");
   if (!bar) return;
   /* Full without lag; each factor of ten removes a sixth. */
-  const width = lag === undefined ? 0 : Math.max(4, 100 - Math.log10(1 + lag) * 100 / 6);
+  const width = percent ?? (lag == null ? 0 : Math.max(4, 100 - Math.log10(1 + lag) * 100 / 6));
   bar.firstChild.style.width = width.toFixed(1) + "%";
   bar.classList.toggle("far", lag > 10000);
 }
@@ -263,7 +272,11 @@ function showSlowRequests(status) {
   const items = status.slow.map(one => [[one.replica, one.pid, one.number].join("/"), one]);
   showRows("slow-", SLOW_COLUMNS, items, addSlowRow);
   byId("slow-there").hidden = !status.slow.length;
-  byId("slow-none").hidden = status.slow.length > 0;
+  const isKnown = status.slow_seconds !== null;
+  byId("slow-none").hidden = isKnown && status.slow.length > 0;
+  setText(byId("slow-none"), isKnown
+    ? `None took longer than 100 ms in the last ${duration(status.slow_seconds)}.`
+    : "Unknown for the replicas that do not answer.");
 }
 
 function addSlowRow(body, id, one) {

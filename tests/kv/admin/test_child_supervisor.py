@@ -1,4 +1,4 @@
-"""Supervisor of replicas: the end of one that was removed."""
+"""Supervisor of replicas: the end of one that was removed, and the state of one that exits."""
 
 from __future__ import annotations
 
@@ -29,3 +29,13 @@ def test_removed_replica_that_does_not_stop_is_killed(monkeypatch: pytest.Monkey
         children._keep_children(())
         children.check()
         assert process.wait(WATCHDOG) == -signal.SIGKILL
+
+
+def test_process_is_failing_only_while_its_starts_fail() -> None:
+    child, states = supervisor.SupervisedReplica(), []
+    for started_at, ended_at in ((0, 100), (100, 101), (101, 102), (102, 103), (103, 200)):
+        child.started_at = started_at
+        child.record_end("ended with code 1", ended_at)
+        child.schedule_restart(ended_at)
+        states.append(child.as_record(ended_at).state)
+    assert states == ["restarting", "restarting", "restarting", "failing", "restarting"]

@@ -115,7 +115,12 @@ def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Site, Co
     with Hosts(tmp_path_factory.mktemp("hosts"), SPARE) as hosts, Site(hosts) as site:
         ran = site.shell("\n".join(commands))
         assert (ran.code, ran.err) == (0, ""), ran
-        yield site, eventually(lambda: (ran := site.shell(status)).code != 4 and ran)
+
+        def status_of_all() -> CommandResult | None:
+            ran = site.shell(status)
+            return None if ran.code == 4 or "no answer" in ran.out else ran
+
+        yield site, eventually(status_of_all)
 
 
 def test_five_documented_commands_start_a_store(started: tuple[Site, CommandResult]) -> None:

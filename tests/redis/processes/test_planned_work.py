@@ -28,6 +28,7 @@ from engine.errors import EngineError
 from engine.kv.admin.cluster_control import stop_cluster, supervisor_pid
 from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.admin.members import set_members
+from engine.kv.admin.supervisor_record import remove_record
 from engine.kv.cluster_config import client_endpoints, load_cluster
 from engine.kv.commands import new_session
 from engine.kv.messages import EXECUTE, ClientRequest, ClientResponse
@@ -239,6 +240,7 @@ def test_stopping_group_takes_over_an_arriving_shard(tmp_path: Path) -> None:
             with connect_controller(folder) as controller:
                 controller.move(1, 2)
             eventually(lambda: times_logged(target, "shard 1 starts to move from group 1"))
+            remove_record(target)  # as `down` does, so that the group is not restarted
             os.kill(supervisor_pid(target), signal.SIGTERM)
             eventually(lambda: not call(port + 100, "ping"), "the port to close")
         finally:

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from shards.memory_groups import adopt, first_configurations, keys_of, run_writes
 from shards.running_store import connect_controller, move_shard, sharded_store
+from store_checks import stopped_and_checked
 from support import WATCHDOG, engine
 
 from engine.errors import DamagedData
@@ -21,10 +22,13 @@ from engine.kv.admin.backup import NewCluster, open_backup
 from engine.kv.admin.cluster_control import supervisor_pid
 from engine.kv.client import operations
 from engine.kv.client.store import Store
+from engine.kv.cluster_config import load_cluster
+from engine.kv.cluster_file import read_cluster_file
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import SECOND
 from engine.shards.admin.backup import ShardCollector, read_configuration, read_shards, save
 from engine.shards.admin.restore import restore
+from engine.shards.deployments.store_folders import group_numbers
 from engine.shards.group.group_snapshot import encode_group
 from engine.shards.group.group_state import GroupState
 from engine.storage.filesystem import LocalDirectory
@@ -153,25 +157,52 @@ def check_error(code: int, text: str, *words: object) -> None:
     assert text in ran.err
 
 
-def test_backups_of_groups_and_stores_are_not_confused(
-    store: str, backup: Path, tmp_path: Path
+@pytest.mark.parametrize("name", ["folder", "shards/2", "shards/controllers", "endpoints"])
+def test_kv_backup_and_restore_cover_the_whole_store(
+    store: str, backup: Path, tmp_path: Path, name: str
 ) -> None:
-    new = tmp_path / "new"
-    for folder in (store, f"{store}/shards/2"):
-        with_hint = "with `engine shards backup`"
-        check_error(6, with_hint, "kv", "backup", tmp_path / "f", "--cluster", folder)
-    check_error(6, "with `engine shards restore`", "kv", "restore", backup, "--dir", new)
-    controller = f"{store}/shards/controllers"
-    assert engine("kv", "backup", str(tmp_path / "plain"), "--cluster", controller).code == 0
-    plain = tmp_path / "plain"
-    check_error(6, "with `engine kv restore`", "shards", "restore", plain, "--dir", new)
+    cluster = store if name == "folder" else f"{store}/{name}"
+    if name == "endpoints":
+        cluster = ",".join(replica.admin for replica in load_cluster(f"{store}/shards/2"))
+    file, new = tmp_path / "file", tmp_path / "new"
+    ran = engine("kv", "backup", file, "--cluster", cluster, "--timeout", WATCHDOG)
+    assert ran.out.startswith(f"{SHARDS} shards, "), ran
+    assert sorted(read_backup(file)) == [*range(SHARDS)]
+    if name == "folder":
+        ran = engine("kv", "restore", file, "--dir", new, "--groups", 3, "--replicas", 1)
+        assert ran.out == f"engine shards up --dir {new}\n"
+        assert group_numbers(str(new)) == [1, 2, 3]
+        hosts = tmp_path / "hosts"
+        assert engine("kv", "restore", file, "--dir", hosts, "--hosts", "db1,db2").code == 0
+        assert read_cluster_file(str(hosts)).groups == [1, 2]
+        check_error(6, "stop `serve` on each host", "kv", "down", "--cluster", hosts)
+
+
+def test_shards_backup_and_restore_accept_a_plain_store(tmp_path: Path) -> None:
+    plain, file, new = tmp_path / "plain", tmp_path / "file", tmp_path / "new"
+    with stopped_and_checked(plain):
+        assert engine("kv", "up", "--dir", plain, "--replicas", 1, "--detach").code == 0
+        assert engine("shards", "backup", file, "--cluster", plain).out.startswith("revision 0, ")
+    check_error(2, "without --groups", "shards", "restore", file, "--dir", new, "--groups", 2)
+    assert engine("shards", "restore", file, "--dir", new).out == f"engine kv up --dir {new}\n"
+
+
+def test_kv_member_does_not_choose_a_group(store: str) -> None:
+    for words in (["add"], ["lead"], ["replace", 1], ["remove", 1]):
+        check_error(
+            2, "--group N, or --group controller", "kv", "member", *words, "--cluster", store
+        )
+    lines = engine("kv", "member", "list", "--cluster", store).out.splitlines()
+    assert {line.split("\t")[2] for line in lines} == {"group 1", "group 2", "controller"}
+
+
+def test_wrong_files_and_folders_are_refused(store: str, backup: Path, tmp_path: Path) -> None:
     check_error(6, "exists: name another file", "shards", "backup", backup, "--cluster", store)
     check_error(6, "name a new folder", "shards", "restore", backup, "--dir", store)
     check_error(2, "there is no folder", "shards", "backup", tmp_path / "no/f", "--cluster", store)
     file = tmp_path / "f"
     check_error(3, "has no store", "shards", "backup", file, "--cluster", tmp_path)
-    check_error(6, "with `engine kv backup`", "shards", "backup", file, "--cluster", controller)
-    assert sorted(os.listdir(tmp_path)) == ["plain"]
+    assert os.listdir(tmp_path) == []
 
 
 def test_damaged_backup_creates_nothing(backup: Path, tmp_path: Path) -> None:
@@ -203,7 +234,7 @@ def test_interrupted_restore_cannot_be_started(
     with pytest.raises(KeyboardInterrupt):
         restore(str(backup), str(folder), replica_count=1)
     check_error(4, "a restore was interrupted", "shards", "up", "--detach", "--dir", folder)
-    check_error(3, "has no store", "shards", "down", "--cluster", folder)
+    check_error(3, "No store is up", "shards", "down", "--cluster", folder)
     for group in (folder / "shards").iterdir():
         assert supervisor_pid(str(group)) == 0
 

@@ -143,10 +143,11 @@ def test_operator_sees_all_parts(hosts: ShardedHosts) -> None:
         (("member", "add", "db4"), 2, "--group N"),
         (("member", "remove", "4", "--group", "1"), 2, "Group 1 does not have replica 4 of"),
         (("status", "--group", "3"), 3, "the groups are 1, 2"),
-        (("backup", str(hosts.root / "file")), 6, "`engine shards backup`"),
+        (("down",), 6, "stop `serve` on each host"),
     ):
         ran = hosts.run("kv", *words)
         assert (ran.code, text in ran.err) == (code, True), ran
+    assert hosts.run("kv", "backup", str(hosts.root / "file")).out.startswith("4 shards, ")
 
 
 @pytest.mark.skipif(ci_or_full(True, False), reason="nine restarts; ENGINE_DOSE=full runs them")

@@ -219,7 +219,7 @@ def test_accessibility_tree_is_complete(stage: Stage, frozen: None, width: int) 
     pictures = [name.partition(":")[0] for role, name in tree if role == "image"]
     assert pictures == ["Writes", "Writes", "Reads", "Fsync"]
     headings = [name for role, name in tree if role == "heading"]
-    assert headings == ["store · engine kv", "Requests per second", "Latency", "Replicas",
+    assert headings == ["store · engine kv", "Replicas", "Requests per second", "Latency",
                         "Slow requests", "Writes", "Reads", "Fsync"]  # fmt: skip
 
 
@@ -242,7 +242,8 @@ def test_stopped_replica_is_shown_until_it_returns(stage: Stage) -> None:
         stage.wait_for_sentences(
             f"2 of 3 voters reachable; replica {number} does not answer", "If one more stops"
         )
-        assert stage.roles()[str(number)] == "does not answer"
+        assert stage.roles()[str(number)] == "runs, but does not answer"
+        assert stage.tab.text("#slow-none") == "Unknown for the replicas that do not answer."
         eventually(lambda: stage.tab.run("document.body.className") == "care")
     stage.wait_for_sentences("All 3 voters reachable")
     assert eventually(lambda: stage.roles()[str(number)] == "follower")
@@ -266,8 +267,25 @@ def test_killed_leader_is_replaced(stage: Stage) -> None:
     new = int(re.findall(r"replica (\d+) leads", sentences)[0])
     assert new != dead
     eventually(
-        lambda: stage.roles().items() >= {str(dead): "does not answer", str(new): "leader"}.items()
+        lambda: stage.roles().items() >= {str(dead): "stays down", str(new): "leader"}.items()
     )
+    log = f"{stage.store.dir}/{dead}.log"
+    stage.wait_for_sentences(f"Replica {dead} stays down", log, "`engine kv up --dir ")
+    stage.tab.size(320, 900)
+    check_layout(stage.tab, 320, dark=False)
+    stage.tab.size(1280, 900)
+
+
+def test_snapshot_transfer_is_shown_in_place_of_the_log(stage: Stage) -> None:
+    show = """fetch("/status.json").then(answer => answer.json()).then(status => {
+      const at = status.replicas.findIndex(one => one.reachable);
+      status.replicas[at].snapshot_transfer = { received_bytes: 11e6, total_bytes: 44e6 };
+      showReplicas(status);
+      const cell = byId("rows").children[at].children[2];
+      return [cell.innerText, cell.querySelector("i").style.width];
+    })"""
+    text, width = stage.tab.run(show)
+    assert (text.split(), width) == (["snapshot", "25", "%", "11", "MB", "of", "44", "MB"], "25%")
 
 
 def test_page_has_no_errors_or_external_requests(stage: Stage) -> None:

@@ -184,10 +184,11 @@ def test_metrics_and_data_of_a_sharded_store(
         stop_cluster(group_folder(folder, 3))
         sentences = [
             "1 of 4 shards are not served.",
-            "Group 3: No replica answers: is the store up?",
+            f"Group 3: No replica answers. No supervisor runs replica 1 (log: {folder}/shards/3/"
+            f"up.log): run `engine shards up --dir {folder}`.",
         ]
         eventually(lambda: page.status()["sentences"] == sentences, description="a missing group")
-        assert page.status()["level"] == "bad"
+        assert (page.status()["level"], page.status()["figures"]) == ("bad", {})
         page.end()
 
 
@@ -208,7 +209,11 @@ def test_replicas_on_other_hosts(tmp_path: Path, serve: Callable[..., MetricsSer
         unused.bind(("127.0.0.3", 0))
         both = f"{admin},tcp://127.0.0.3:{unused.getsockname()[1]}"
         page = serve("dashboard", "--cluster", both, "--keys", keys.path("operator"))
-        sentences = ["The only voter reachable; replica 1 leads term 1; replica 2 does not answer."]
+        sentences = [
+            "The only voter reachable; replica 1 leads term 1; replica 2 does not answer.",
+            "Replica 2 does not answer: on 127.0.0.3, read the log of `engine kv serve`, and start "
+            "it unless it runs.",
+        ]
         rows = eventually(lambda: (now := page.status())["sentences"] == sentences and now)[
             "replicas"
         ]
