@@ -16,6 +16,7 @@ from engine.kv.cluster_config import REPLICAS_MAX
 from engine.replica.election_timeout import ELECTION_SECONDS
 from engine.replicated.definition import definition_of
 from engine.runtime.forks import process_identity
+from engine.runtime.stderr_log import log_error
 
 _ERRORS = (errors.UsageError, errors.NotFoundError, errors.ConnectionFailed, errors.RefusedError)
 
@@ -26,7 +27,7 @@ class Replicas:
 
     They run from `start` to `close`, or during a `with` or `async with` block; any thread may start
     them. A replica that exits is restarted, and all of them end when this process ends. Their
-    supervisor logs to `up.log` in the folder.
+    supervisor logs to `up.log` in the folder, and is restarted too if it is killed.
 
     `replicas` is their number, by default 3 for a new folder. `election_timeout` is the time in
     seconds for which a command may keep the leader busy before another leader is elected.
@@ -78,25 +79,38 @@ class Replicas:
         return self
 
     def _run(self, report: Callable[[Exception | None], None]) -> None:
-        """Start the supervisor, call `report` with None or with the error, and then wait for the
-        supervisor to exit. This thread must stay alive, because the operating system kills the
-        supervisor when the thread that started it ends."""
-        arguments = ["raft", "up", *self._arguments, "--parent", str(os.getpid())]
-        paths = os.pathsep.join(map(os.path.abspath, sys.path))
+        """Start the supervisor, call `report` with None or with the error, and then restart the
+        supervisor whenever it is killed. This thread must stay alive, because the operating system
+        kills the supervisor when the thread that started it ends."""
         try:
-            with self._lock:
-                if not self._is_closed:
-                    # Ctrl-C is for the program, which may still need the replicas.
-                    self._supervisor = SupervisorProcess(
-                        arguments, self.folder, new_session=True, PYTHONPATH=paths
-                    )
-            _check_start(self._supervisor.read_report() if self._supervisor else {}, self.folder)
+            supervisor = self._start_supervisor()
         except Exception as error:
             report(error)
             return
         report(None)
-        assert self._supervisor is not None
-        self._supervisor.process.wait()
+        # A supervisor that is asked to stop, as by `engine raft down`, exits with code 0.
+        while supervisor.process.wait() < 0 and not self._is_closed:
+            log_error(f"the supervisor of {self.folder} was killed, and is restarted")
+            try:
+                supervisor = self._start_supervisor()
+            except EngineError as error:
+                if not self._is_closed:
+                    log_error(f"the replicas in {self.folder} stay down: {error}")
+                return
+
+    def _start_supervisor(self) -> SupervisorProcess:
+        """Start the supervisor, and wait until its replicas have a leader. Raises EngineError."""
+        arguments = ["raft", "up", *self._arguments, "--parent", str(os.getpid())]
+        paths, supervisor = os.pathsep.join(map(os.path.abspath, sys.path)), None
+        with self._lock:
+            if not self._is_closed:
+                # Ctrl-C is for the program, which may still need the replicas.
+                self._supervisor = supervisor = SupervisorProcess(
+                    arguments, self.folder, new_session=True, PYTHONPATH=paths
+                )
+        _check_start(supervisor.read_report() if supervisor else {}, self.folder)
+        assert supervisor is not None
+        return supervisor
 
     def close(self) -> None:
         """Stop the replicas, and wait for them to exit. In a forked child of the process that

@@ -26,6 +26,7 @@ from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageErro
 from engine.kv.admin import backup
 from engine.kv.admin.cluster_control import current_leader
 from engine.kv.admin.endpoints import resolve_cluster
+from engine.kv.admin.supervisor_record import read_record
 from engine.kv.client import Store
 from engine.replicated import MethodFailed, Replicas, command, connect, connect_async
 from engine.replicated.definition import load_class
@@ -58,6 +59,19 @@ def box_folder(tmp_path_factory):
 def box(box_folder):
     with connect(examples.Box, box_folder, timeout=WATCHDOG) as client:
         yield client
+
+
+def test_killed_supervisor_is_restarted(tmp_path):
+    with (
+        Replicas(examples.Counter, tmp_path, 1),
+        connect(examples.Counter, str(tmp_path), timeout=WATCHDOG) as counter,
+    ):
+        counter.add()
+        supervisor = psutil.Process(read_record(str(tmp_path)).pid)
+        (replica,) = supervisor.children()
+        supervisor.kill()
+        eventually(lambda: not is_running(replica))
+        assert counter.get() == 1
 
 
 def test_values_arrive_with_their_types(box):
