@@ -204,6 +204,8 @@ def read_member_file(path: str) -> tuple[int, int]:
         version, member = content["version"], content["member"]
     except OSError as error:
         missing = f"{path} is not a member's data directory: create one with `init`."
+        if os.path.isdir(os.path.join(path, "log")):
+            missing = f"{name} is missing: put it back, or replace the member by a new one."
         raise unreadable_file(name, error, missing=missing) from None
     except ValueError, KeyError, TypeError:
         raise RefusedError(

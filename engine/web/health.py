@@ -118,7 +118,7 @@ def check_store_health(store: StoreStatus) -> Health:
             continue
         level = CRITICAL if level == CRITICAL else WARNING
         title = f"Group {name}" if name.isdecimal() else "Shard controller"
-        sentences.append(f"{title}: {' '.join(health.sentences)}")
+        sentences += [f"{title}: {sentence}" for sentence in health.sentences]
     return Health(level, tuple(sentences))
 
 

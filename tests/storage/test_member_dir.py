@@ -67,6 +67,13 @@ def test_create_at_impossible_path_is_reported(tmp_path: Path) -> None:
         create_member_dir(str(tmp_path / "file" / "below"))
 
 
+def test_lost_member_file_does_not_lead_to_init(tmp_path: Path) -> None:
+    create_member_dir(str(tmp_path))
+    (tmp_path / "member").unlink()
+    with pytest.raises(NotFoundError, match="is missing: put it back, or replace the member"):
+        MemberDirectory(str(tmp_path))
+
+
 def test_folder_without_member_file_is_not_found(tmp_path: Path) -> None:
     for path in (tmp_path, tmp_path / "missing"):
         with pytest.raises(

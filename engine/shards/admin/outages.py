@@ -37,7 +37,7 @@ SUMMARIES = {
     RESTARTING: "being restarted",
     FAILING: "fails at each start",
     STOPPED: "stays down",
-    SILENT: "runs, but does not answer",
+    SILENT: "runs, no answer",
     UNKNOWN: "does not answer",
 }
 

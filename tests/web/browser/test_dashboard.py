@@ -242,7 +242,7 @@ def test_stopped_replica_is_shown_until_it_returns(stage: Stage) -> None:
         stage.wait_for_sentences(
             f"2 of 3 voters reachable; replica {number} does not answer", "If one more stops"
         )
-        assert stage.roles()[str(number)] == "runs, but does not answer"
+        assert stage.roles()[str(number)] == "runs, no answer"
         assert stage.tab.text("#slow-none") == "Unknown for the replicas that do not answer."
         eventually(lambda: stage.tab.run("document.body.className") == "care")
     stage.wait_for_sentences("All 3 voters reachable")

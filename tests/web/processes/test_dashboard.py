@@ -184,8 +184,9 @@ def test_metrics_and_data_of_a_sharded_store(
         stop_cluster(group_folder(folder, 3))
         sentences = [
             "1 of 4 shards are not served.",
-            f"Group 3: No replica answers. No supervisor runs replica 1 (log: {folder}/shards/3/"
-            f"up.log): run `engine shards up --dir {folder}`.",
+            "Group 3: No replica answers.",
+            f"Group 3: No supervisor runs replica 1 (log: {folder}/shards/3/up.log): "
+            f"run `engine shards up --dir {folder}`.",
         ]
         eventually(lambda: page.status()["sentences"] == sentences, description="a missing group")
         assert (page.status()["level"], page.status()["figures"]) == ("bad", {})
