@@ -176,6 +176,12 @@ def test_waits_and_feeds_last_at_a_leader_of_the_previous_release(store, old_lea
     assert store.replies_of(store.client).endswith(b"text\r\n")
 
 
+def test_leader_of_the_previous_release_puts_no_element_back_that_is_under_way(store, old_leader):
+    store.nearby.run(f"rpush {A} {VALUE}")
+    assert store.run(f"lpop {A}").endswith(VALUE.encode() + b"\r\n")
+    assert store.nearby.run(f"llen {A}") == b":0\r\n"
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_commands_take_effect_once_although_messages_are_lost(store, seed):
     rng = random.Random(seed)

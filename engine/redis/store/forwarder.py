@@ -228,7 +228,7 @@ class Forwarder:
         Failing the frame would only make its client send that command again."""
         is_alive = now < frame.heard_at + 2 * SECOND and frame.extensions < TRANSFER_SECONDS_MAX
         is_busy = now < self._replica.busy_at + 2 * SECOND and frame.extensions < BUSY_SECONDS_MAX
-        if not (frame.target and (is_alive or is_busy)):
+        if not (is_alive or (is_busy and frame.target)):
             return False
         frame.deadline, frame.extensions = now + SECOND, frame.extensions + 1
         return True
@@ -250,7 +250,7 @@ class Forwarder:
             if isinstance(frame, LossProbe):
                 self._send_echo(frame, local, now)
             else:
-                frame.probe, frame.heard_at = 0, -NEVER
+                frame.probe = 0
             server = connections.leader_of(frame.group, now)
             if not server and frame.ends_request:
                 server = connections.guess_leader(now)

@@ -47,7 +47,7 @@ class InFlightFrame:
     `unrejected_sends` counts the sends that no replica has rejected; each of them may have been
     executed. While `may_wait` is set, the frame is expected to wait at the leader, so a missing
     response does not indicate a failure. `probe` is the number of the `LossProbe` that follows the
-    last send, and `heard_at` the time at which that has last shown `target` to be alive.
+    last send, and `heard_at` the time at which a probe has last shown `target` to be alive.
     `responder` is the replica from which the last response came.
     """
 

@@ -38,7 +38,7 @@ from engine.redis.store.in_flight_frame import (
     InFlightFrame,
     Route,
 )
-from engine.sansio import Nanos
+from engine.sansio import NEVER, Nanos
 
 
 class Owner(Protocol):
@@ -113,6 +113,7 @@ class LossProbe(InFlightFrame):
             frame.on_alive(now, is_renewed=is_renewed)
             # A leader of the previous release keeps a wait or a pop only while it is repeated.
             if not is_renewed and frame.is_write and len(frame.frame) <= SHORT_FRAME_BYTES:
+                frame.may_wait = True
                 self._forwarder.retry(frame, now)
 
     def on_response(self, response: bytes, now: Nanos) -> bool:
@@ -129,6 +130,7 @@ class LossProbe(InFlightFrame):
             if error or frame.number in self._in_progress:
                 self._forwarder.probe_later(frame, now)
             else:
+                frame.heard_at = -NEVER  # a frame that is lost again and again gets no more time
                 self._forwarder.retry(frame, now)
 
 
