@@ -48,11 +48,9 @@ def hosts(installation, tmp_path):
     check_logs(*tmp_path.glob("host*.out"))
 
 
-def serve(hosts, host, *flags, **how):
+def serve(hosts, host, **how):
     folder = f"cluster/{hosts.address(host)}"
-    return hosts.start(
-        host, [*PROGRAM, "kv", "serve", "--dir", folder, *flags], f"host{host}", **how
-    )
+    return hosts.start(host, [*PROGRAM, "kv", "serve", "--dir", folder], f"host{host}", **how)
 
 
 def operate(hosts, *words):
@@ -102,17 +100,20 @@ def test_rolling_upgrade_loses_no_write(installation, hosts, tmp_path):
 
 def test_follower_of_the_previous_release_gets_a_snapshot_once(installation, hosts, tmp_path):
     """Each election allows one more copy."""
-    flags, log = ("--snapshot-bytes", "200000"), tmp_path / "host3.out"
+    log = tmp_path / "host3.out"
     for host in (1, 2):
-        serve(hosts, host, *flags, env=installation.environment(CURRENT))
-    follower = serve(hosts, 3, *flags)
+        serve(hosts, host, env=installation.environment(CURRENT))
+    follower = serve(hosts, 3)
     operate(hosts, "put", "key", "value")
     await_equal_replicas(hosts)
     hosts.stop(follower)
     fill(hosts)
+    for number in range(2):  # the leader keeps its log up to the older of two snapshots
+        operate(hosts, "put", "key", number)
+        operate(hosts, "backup", f"backup{number}")
     hosts.limit(MEGABITS)
     received, elections = hosts.received_bytes(3), hosts.output().count(b"became leader")
-    serve(hosts, 3, *flags)
+    serve(hosts, 3)
     installed = eventually(lambda: re.search(r"snapshot installed: .*, (\d+) b", log.read_text()))
     received = hosts.received_bytes(3) - received
     elections = hosts.output().count(b"became leader") - elections

@@ -3,7 +3,7 @@
 Each replica and the client have a host of their own, in a network namespace. Each host has one link
 to a router, which carries `--megabits` in each direction. `--round-trips` is the delay between any
 two hosts. Every measurement starts a new store with default timeouts, and fills it before the links
-are slowed down. The values are random bytes.
+are limited. The values are random bytes.
 
 * *Bytes ÷ payload*: all that the hosts send, with heartbeats and the headers of Ethernet, IP and
   TCP, divided by the bytes that must cross a link. A written value must cross three times: to the
@@ -33,6 +33,7 @@ from typing import Any
 from harness.system_info import describe
 from harness.targets import Target, target_lines, target_values
 from harness.workload import (
+    SUMMARY,
     add_names,
     make_parser,
     parse_counts,
@@ -49,6 +50,7 @@ from store.servers.base import Requirements
 from store.servers.etcd import Etcd as LocalEtcd
 
 NEEDS = Requirements(("ip", "tc"), "iproute2")
+CONGESTION_CONTROL = Path("/proc/sys/net/ipv4/tcp_congestion_control")
 BYTES_RATIO_MAX, TIME_RATIO_MAX, RECOVERY_SECONDS_MAX = 1.2, 1.5, 1.0
 COLUMNS = "seconds", "bytes ÷ payload", "time ÷ link", "elections", "failed", "unknown outcomes"
 
@@ -183,11 +185,11 @@ def main() -> int:
                 print("|---" * (4 + len(COLUMNS)) + "|")
             print(table_line(found), flush=True)
             rows.append(found)
-        machine = describe(work)
+        machine = describe(work) | {"congestion control": CONGESTION_CONTROL.read_text().strip()}
     goals = targets(rows)
     save_report(
         options.folder / "links.json", machine, {"rows": rows, "goals": target_values(goals)}
     )
     print(f"\n{target_lines(goals)}\n")
-    print_machine(machine)
+    print_machine(machine, (*SUMMARY, "congestion control"))
     return 0

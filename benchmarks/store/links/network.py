@@ -15,9 +15,11 @@ import subprocess
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+from engine.runtime.system import parent_death_signal
 from engine.testing.kill_tests.server_chaos import netlink
 from store.servers.base import search_path
 
@@ -85,6 +87,7 @@ class Network:
             return self._start(command, **options)
 
     def _start(self, command: Sequence[object], **options: Any) -> subprocess.Popen[Any]:
+        options["preexec_fn"] = partial(parent_death_signal, signal.SIGKILL)
         process = subprocess.Popen([*map(str, command)], start_new_session=True, **options)
         self._resources.enter_context(process)
         self._resources.callback(kill, process)

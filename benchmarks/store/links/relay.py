@@ -13,12 +13,12 @@ TUN, PACKET_BYTES_MAX, PACKETS_PER_TURN = 0, 2048, 64
 
 
 def main() -> None:
-    delay, parent = float(sys.argv[1]), os.getppid()
+    delay = float(sys.argv[1])
     packets: deque[tuple[float, bytes]] = deque()
     os.set_blocking(TUN, False)
     print("ready", flush=True)
-    while os.getppid() == parent:
-        select.select([TUN], [], [], max(0, packets[0][0] - monotonic()) if packets else 1)
+    while True:
+        select.select([TUN], [], [], max(0, packets[0][0] - monotonic()) if packets else None)
         now = monotonic()
         with suppress(BlockingIOError):
             for _ in range(PACKETS_PER_TURN):

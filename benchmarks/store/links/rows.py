@@ -1,4 +1,4 @@
-"""The measurements of the benchmark. Each gets a new store, whose links are still fast."""
+"""The measurements of the benchmark. Each gets a new store, whose links have no limit yet."""
 
 from __future__ import annotations
 
@@ -47,6 +47,8 @@ class Trial:
 
     def __init__(self, store: LinkedStore, setting: Setting) -> None:
         self.store, self.setting, self.network = store, setting, store.network
+        if setting.round_trip:  # TCP would take a delay that begins later for congestion
+            self.network.delay(setting.round_trip)
         store.start(*store.hosts)
         store.leader()
         self.client = Client(store, store.client_host)
@@ -61,8 +63,6 @@ class Trial:
 
     def slow_down(self) -> None:
         self.network.limit(self.setting.megabits, self.network.hosts)
-        if self.setting.round_trip:
-            self.network.delay(self.setting.round_trip)
 
     def begin(self) -> None:
         self._elections, self._sent = self.store.elections(), self.network.sent_bytes()

@@ -135,11 +135,6 @@ class Engine(LinkedStore):
     """With six hosts for replicas, the store has two groups and two shards."""
 
     INSTALLED = "snapshot installed"
-    FLAGS: ClassVar[dict[str, tuple[str, ...]]] = {
-        "snapshot": ("--snapshot-bytes", str(MEBIBYTE)),
-        "redis-set": ("--redis", "6379"),
-        "redis-get": ("--redis", "6379"),
-    }
 
     def __init__(self, network: Network, folder: Path, program: str, row: str) -> None:
         super().__init__(network, folder, program, row)
@@ -154,13 +149,16 @@ class Engine(LinkedStore):
 
     def server_command(self, host: int) -> Sequence[object]:
         folder = self.cluster / self.network.address(host)
-        return *self.engine, "kv", "serve", "--dir", folder, *self.FLAGS.get(self.row, ())
+        flags = ("--redis", "6379") if self.row.startswith("redis") else ()
+        return *self.engine, "kv", "serve", "--dir", folder, *flags
 
     def client_command(self) -> Sequence[object]:
         return self.program, "-P", PEERS / "links_client.py", self.cluster / "client"
 
     def drop_log(self, client: Client) -> None:
-        """The leader has dropped it already, because of `--snapshot-bytes`."""
+        for _ in range(2):  # the log is kept up to the older of two snapshots
+            client.prepare("write")
+            self.run("kv", "backup", self.folder / "backup", "--force", "--cluster", self.cluster)
 
     def snapshot_bytes(self, leader: int) -> int:
         logs = "".join(map(self.log, self.hosts))

@@ -9,6 +9,7 @@ import (
 	"log"
 	"os"
 	"strings"
+	"sync"
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
@@ -44,6 +45,23 @@ func (c *commands) attempt(limit time.Duration, op clientv3.Op) bool {
 	return err == nil
 }
 
+// insist makes `count` requests, `atOnce` at a time, and repeats each until it succeeds.
+func (c *commands) insist(count, atOnce int, limit time.Duration, op func(int) clientv3.Op) {
+	var all sync.WaitGroup
+	for first := 0; first < atOnce; first++ {
+		all.Add(1)
+		go func(number int) {
+			defer all.Done()
+			for own := (commands{client: c.client}); number < count; {
+				if own.attempt(limit, op(number)) {
+					number += atOnce
+				}
+			}
+		}(first)
+	}
+	all.Wait()
+}
+
 func key(number int) string { return fmt.Sprintf("key/%06d", number) }
 
 func put(number, size int) clientv3.Op {
@@ -57,17 +75,9 @@ func (c *commands) run(name string, count, size int) {
 	defer cancel()
 	switch name {
 	case "write":
-		for done := 0; done < count; {
-			if c.attempt(shortTimeout, clientv3.OpPut("small", "value")) {
-				done++
-			}
-		}
+		c.insist(count, 200, shortTimeout, func(int) clientv3.Op { return clientv3.OpPut("small", "value") })
 	case "fill":
-		for number := 0; number < count; {
-			if c.attempt(timeout, put(number, size)) {
-				number++
-			}
-		}
+		c.insist(count, 8, timeout, func(number int) clientv3.Op { return put(number, size) })
 	case "put":
 		for number := 0; number < count; number++ {
 			c.attempt(timeout, put(number, size))

@@ -11,6 +11,7 @@ import os
 import socket
 import sys
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -20,7 +21,7 @@ from engine.kv.client import Store
 from engine.kv.sharding import shard_of
 
 REDIS = "127.0.0.1", 6379
-SHARDS = 2
+SHARDS, FILL_THREADS = 2, 8
 
 
 def keys(count: int) -> list[bytes]:
@@ -46,14 +47,16 @@ class Commands:
         return True
 
     def write(self, count: int, size: int) -> None:
-        """Repeat a small put until it succeeds."""
-        while not self.attempt(partial(self.store.put, "small", "value")):
+        self._insist(b"small", b"value")
+
+    def _insist(self, key: bytes, value: bytes) -> None:
+        """Repeat a put until it succeeds."""
+        while not self.attempt(partial(self.store.put, key, value)):
             pass
 
     def fill(self, count: int, size: int) -> None:
-        for key in keys(count):
-            while not self.attempt(partial(self.store.put, key, os.urandom(size))):
-                pass
+        with ThreadPoolExecutor(FILL_THREADS) as pool:
+            list(pool.map(lambda key: self._insist(key, os.urandom(size)), keys(count)))
 
     def put(self, count: int, size: int) -> None:
         for key in keys(count):
