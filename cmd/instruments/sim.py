@@ -16,6 +16,7 @@ SIMULATIONS = {
     "raft": "engine.testing.simulations.raft.simulation",
     "kv": "engine.testing.simulations.kv.simulation",
     "shards": "engine.testing.simulations.shards.simulation",
+    "links": "engine.testing.simulations.links",
 }
 """Module of each simulation."""
 
@@ -26,8 +27,8 @@ usage: engine sim NAME --seed N [--seeds COUNT] [--steps M] [--with-bug BUG]
 
 Run a service's own code in the simulator: network, disks, clocks and crashes are drawn from the
 seed, so a failed run can be repeated. The output is a table of events, and ends with a digest of
-them. NAME is mapreduce, locks, views, pb, raft, kv or shards. `engine sim NAME --help` lists the
-bugs that can be planted, and the faults that the service is not designed to survive.
+them. NAME is mapreduce, locks, views, pb, raft, kv, shards or links. `engine sim NAME --help` lists
+the bugs that can be planted, and the faults that the service is not designed to survive.
 """
 
 

@@ -179,7 +179,7 @@ SUITES = {
         """
         testing/simulations/test_checks testing/simulations/test_kv
         testing/simulations/test_redis testing/simulations/test_shards shards/test_quota
-        shards/group/test_lease_time shards/group/test_old_locks
+        shards/group/test_lease_time shards/group/test_old_locks testing/simulations/test_links
         """,
         "simulations redis labs",
         soak_slices=3,

@@ -11,6 +11,7 @@ checks invariants while it runs, and ends with a liveness check once all faults 
 * `raft`: Raft nodes with simulated disks, membership changes and clock drift.
 * `kv`: the replicated key/value store; extends the cluster of `raft` by clients and watchers.
 * `shards`: groups of that store which exchange shards.
+* `links`: large transfers of that store over slow links.
 * `redis`: no simulation of its own, but Redis clients for some seeds of `kv` and `shards`.
 
 Mutants are known bugs as small patches (`mutants.py`, `engine sim NAME --with-bug`). A simulation

@@ -9,6 +9,14 @@ from engine.testing.simulator.event_queue import MILLISECOND
 
 CLOCK_RATES = ((1, 1), (9, 10), (10, 9), (1, 2), (2, 1))
 """Clock rates, as (seconds shown, seconds passed)."""
+SLOW_LINK_SEEDS = 11
+"""One in this many seeds has slow links, from a random time until the faults end."""
+BANDWIDTHS = (3000, 10_000, 50_000)
+"""Bytes per second of a slow link. They are so low that even small messages queue up."""
+
+
+def has_slow_links(seed: int) -> bool:
+    return seed % SLOW_LINK_SEEDS == 9
 
 
 class FaultSchedule:
@@ -38,6 +46,9 @@ class FaultSchedule:
             "wipe": self._wipe_disk,
             "transfer": cluster.transfer_leadership,
         }
+        if has_slow_links(cluster.queue.seed) and not cluster.counters["no faults"]:
+            limit = cluster.network.bandwidth.limit
+            cluster.queue.schedule_within(cluster.faults_end_at, limit, self.rng.choice(BANDWIDTHS))
         if cluster.plan["drift"]:
             for name in cluster.member_ids:
                 cluster.set_clock_rate(name, *self.rng.choice(CLOCK_RATES))

@@ -8,8 +8,9 @@ from typing import Any
 from engine.kv.sharding import GroupEndpoints
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.membership import encode_configuration, initial_configuration
-from engine.sansio import SECOND, Nanos
+from engine.sansio import SECOND, Link, Nanos, Received
 from engine.shards.group.request_handler import ShardRequestHandler
+from engine.shards.messages import RequestSharding
 from engine.storage.entries import Entry
 from engine.testing.simulations.kv.simulated_replica import (
     DIGEST_INTERVAL,
@@ -115,6 +116,15 @@ class ShardGroup(StoreGroup):
 
     def start_clients(self) -> None:
         """Do nothing: the clients belong to the whole sharded store, not to one group."""
+
+    def request_sharding(self, shards: int, controllers: Sequence[str], holds_all: bool) -> bool:
+        """Ask the leader to convert its plain store into a group of a sharded store. Return whether
+        the conversion is already done."""
+        leader = self.shard_leader()
+        if leader is not None and leader.handler.group_state is None:
+            request = RequestSharding(1, self.number, shards, tuple(controllers), holds_all)
+            leader.deliver(Received(Link("admin"), request))
+        return leader is not None and leader.handler.group_state is not None
 
     def shard_leader(self) -> ShardNode | None:
         """Return the replica that leads this group."""

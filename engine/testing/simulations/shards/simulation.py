@@ -18,9 +18,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from engine.kv.sharding import ShardConfiguration, initial_sharding, shard_of
-from engine.sansio import SECOND, Link, Nanos, Received
+from engine.sansio import SECOND, Nanos
 from engine.shards.configurations import assign_shard, join_groups, leave_groups, return_shards
-from engine.shards.messages import RequestSharding
 from engine.testing.simulations.kv.invariants import check_linearizability
 from engine.testing.simulations.kv.simulation import FAULTS as KV_FAULTS
 from engine.testing.simulations.kv.simulation import SHAPE as KV_SHAPE
@@ -134,13 +133,8 @@ class ShardedCluster(OperatedStore):
         self._enable_sharding()
 
     def request_sharding(self, group: ShardGroup) -> bool:
-        leader = group.shard_leader()
-        if leader is not None and leader.handler.group_state is None:
-            holds_all = self.plan["grown"] and group.number == 1
-            names = tuple(self.controller_names)
-            request = RequestSharding(1, group.number, self.plan["shards"], names, holds_all)
-            leader.deliver(Received(Link("admin"), request))
-        return leader is not None and leader.handler.group_state is not None
+        holds_all = self.plan["grown"] and group.number == 1
+        return group.request_sharding(self.plan["shards"], self.controller_names, holds_all)
 
     def _enable_sharding(self) -> None:
         """Ask each group to convert its plain store into a group of the sharded store, and retry
