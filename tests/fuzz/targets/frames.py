@@ -37,9 +37,11 @@ WRITES = (
     commands.put_version(b"k", b"w", 1), commands.lease_revoke(1), commands.lease_keep_alive(1),
     commands.configure([9] + [None] * 9), commands.end_session(),
     commands.txn([commands.compare(b"k", commands.VALUE, commands.EQUAL, b"v")], [], []),
+    (commands.SCAN, b"", b"z", 1, commands.WITH_MEMBERS), (commands.SCAN, b"k", None, 1, 264),
 )  # fmt: skip
 READS = (commands.lease_get(1), commands.leases(1), commands.get_limits(), commands.get_info())
 READS += (commands.at_revision(commands.key_range(b"k", None), 1),)
+READS += commands.key_range(b"", b"", 1, commands.HOLD), (commands.MEMBERS_AT, b"k", b"", 0, 1)
 
 
 def seeds() -> Iterator[bytes]:
