@@ -7,6 +7,7 @@ import os
 from bisect import bisect_left
 from itertools import chain
 from operator import itemgetter
+from time import monotonic
 from typing import TypedDict
 
 from engine.arguments import as_integer
@@ -38,6 +39,9 @@ WRITE_SECONDS = 30.0
 SHORT_SECONDS = 1.0
 """Longest wait for a request that closes a scan, and for a log entry of a local scan, which must
 work without a leader."""
+PAGES_AT_ONCE, FETCH_SECONDS = 16, 1.5
+"""Limits of the pages of large values that are fetched together, which keeps a long link full:
+their number, and the time that they are expected to take."""
 EMPTY_RANGE = b"\0", b"\0"  # an end of b"" would be no end
 
 type Bounds = tuple[bytes, bytes]
@@ -140,7 +144,7 @@ def _after(bounds: Bounds, key: bytes, reverse: bool) -> Bounds:
 
 
 class _Part:
-    """Progress of a scan in one shard, or in all of a plain store. `key` selects the shard."""
+    """Progress of a scan in one shard, or in a range of a plain store. `key` selects the shard."""
 
     def __init__(self, key: bytes | None, bounds: Bounds) -> None:
         self.key, self.unfetched = key, bounds
@@ -150,17 +154,17 @@ class _Part:
         """Keys that were fetched, and wait for those of other shards."""
         self.left: int | None = None
         """Number of keys that are not fetched yet, once it is known."""
-        self._page_rows = 0
+        self.page_rows = 0
 
     @property
     def needs_page(self) -> bool:
         """Return whether to fetch a page. Doing it before `rows` is empty lets the shards fetch
         theirs together."""
-        return self.left != 0 and 2 * len(self.rows) <= self._page_rows
+        return self.left != 0 and 2 * len(self.rows) <= self.page_rows
 
     def add(self, page: Page, reverse: bool) -> None:
         self.rows += page.found
-        self.left, self._page_rows = page.total - len(page.found), len(page.found)
+        self.left, self.page_rows = page.total - len(page.found), len(page.found)
         if page.found:
             self.unfetched = _after(self.unfetched, page.found[-1].key, reverse)
 
@@ -192,6 +196,7 @@ class RangeScan:
             commands.KEYS_ONLY if keys_only else 0
         )
         self._first: Answer | None = None
+        self._pages_at_once = 1
         self.done = False
         if after is not None:
             self._unread = _after(self._unread, as_bytes(after), self._reverse)
@@ -235,6 +240,7 @@ class RangeScan:
 
     def next_page(self) -> Steps[Page]:
         """Read the next page. Raises Compacted."""
+        yield from self._divide()
         has_changed = yield from self._fetch([part for part in self._parts if part.needs_page])
         assert self._revision is not None
         total = sum([len(part.rows) + (part.left or 0) for part in self._parts])
@@ -256,6 +262,36 @@ class RangeScan:
     def close(self) -> Steps[None]:
         return self._hold.close()
 
+    def _divide(self) -> Steps[None]:
+        """If a plain store has large values, read the next keys alone. Then make a part of each
+        page of them, so that these pages are fetched together, as those of several shards are."""
+        rest = self._parts[-1]
+        if (
+            rest.key
+            or not rest.left
+            or any(p.rows or (p.left and p is not rest) for p in self._parts)
+        ):
+            return
+        rows = max(1, rest.page_rows * 3 // 4)  # fewer, since later values may be larger
+        keys_max = min(rest.left, self._limit or rest.left, commands.ROWS_MAX // 4)
+        if (pages := min(self._pages_at_once, keys_max // rows)) < 2:
+            self._parts = [rest]
+            return
+        flags = self._flags | commands.IN_SCAN | commands.KEYS_ONLY
+        request = self._request(rest.unfetched, (pages - 1) * rows, flags)
+        (answer,) = yield from _read_answers([request])
+        if answer[0] != commands.OK:
+            return  # the next page reports it
+        self._parts, bounds = [], rest.unfetched
+        for last in request.decode(answer, 1).found[rows - 1 :: rows]:
+            (start, end), bounds = bounds, _after(bounds, last.key, self._reverse)
+            self._parts.append(
+                _Part(None, (bounds[1], end) if self._reverse else (start, bounds[0]))
+            )
+        self._parts.append(_Part(None, bounds))
+        for part in self._parts:
+            part.seen = rest.seen
+
     def _fetch(self, parts: list[_Part]) -> Steps[bool]:
         """Fetch a page of each part, and return whether one of their shards has changed."""
         if not parts:
@@ -266,7 +302,10 @@ class RangeScan:
             operations.in_shard_of(part.key, self._request(part.unfetched, limit, flags))
             for part in parts
         ]
+        began = monotonic()
         answers = yield from _read_answers(requests)
+        expected = len(parts) * FETCH_SECONDS / max(monotonic() - began, 0.001)
+        self._pages_at_once = min(int(expected), PAGES_AT_ONCE)
         for part, request, answer in zip(parts, requests, answers, strict=True):
             if answer[0] == commands.COMPACTED:
                 raise state_lost(self._hold.revision if part.key else answer[2])
@@ -293,7 +332,7 @@ class RangeScan:
     def _note_revisions(self) -> None:
         """Give each part the revision at which the scan was last opened or advanced."""
         revision, count = self._hold.revision, len(self._parts)
-        revisions = unpack_revisions(revision, count) if count > 1 else [revision]
+        revisions = unpack_revisions(revision, count) if self._parts[0].key else [revision] * count
         for part, seen in zip(self._parts, revisions, strict=True):
             part.seen = seen
 

@@ -153,6 +153,27 @@ def test_scans_see_their_first_state_despite_writes_and_snapshots(seed: int) -> 
     assert (store.state.scans.open, store.state.scans.size) == ([], 0)
 
 
+@pytest.mark.parametrize("seed", range(ci_or_full(20, 400)))
+def test_pages_of_large_values_are_fetched_together(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(c, "ROWS_MAX", 1000)
+    monkeypatch.setattr(c, "READ_BYTES_MAX", 300)
+    monkeypatch.setattr("engine.kv.client.scans.FETCH_SECONDS", 1e6)
+    rng, store, together = random.Random(seed), Machine(), []
+    values = {key: bytes(rng.choice([0, 100, 100, 400])) for key in KEYS}
+    for key, value in values.items():
+        store.put(key, value)
+    run_all, reverse, limit = store.run_all, seed % 2 == 1, rng.choice([0, 0, 35])
+    store.run_all = lambda plans: (together.append(len(plans)), run_all(plans))[1]  # type: ignore[method-assign]
+    found = []
+    for row in store.range(reverse=reverse, limit=limit):
+        found.append((row.key, row.value))
+        store.change(rng)
+    assert found == sorted(values.items(), reverse=reverse)[: limit or None]
+    assert max(together) > 2
+
+
 def test_one_page_takes_one_read_and_a_quiet_store_repeats_no_page() -> None:
     store = filled()
     store.requests = 0
