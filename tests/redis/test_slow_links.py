@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import msgpack  # type: ignore[import-untyped]
 import pytest
-from simulated_store import KEYS, SimulatedClient, SimulatedStore
+from simulated_store import KEYS, SHARDS, SimulatedClient, SimulatedStore
 from slow_link import SlowLink
 
 from engine.kv.messages import ClientResponse
@@ -25,12 +25,13 @@ MBIT = 1
 
 
 class RemoteStore(SimulatedStore):
-    """Store whose shard 0 is in the other group. The gateway of `client` reaches it over slow
+    """Store whose shards are in the other group. The gateway of `client` reaches it over slow
     links, and that of `nearby` over fast ones."""
 
     def __init__(self) -> None:
         super().__init__(sharded=True, gateways=2)
-        self.move(0)
+        for shard in range(SHARDS):
+            self.move(shard)
         self.up, self.down = (
             {link: SlowLink(1 << 20 if link == NEARBY else MBIT, ROUND_TRIP) for link in links}
             for links in [(MAIN, CONTROL, NEARBY)] * 2
@@ -110,7 +111,7 @@ def test_large_command_is_sent_once_and_small_ones_wait_behind_it(
     store.wait(0.1)
     others = [store.connect().send(line) for line in (f"append {B} y", f"llen {B}c")]
     assert [one.run() for one in (store.client, *others)] == [reply, b":1\r\n", b":0\r\n"]
-    assert store.copies_sent() < 1.2
+    assert 1 < store.copies_sent() < 1.2
 
 
 @pytest.mark.parametrize(
@@ -120,7 +121,7 @@ def test_large_command_is_sent_once_and_small_ones_wait_behind_it(
 def test_large_reply_is_sent_once(store, write, read):
     store.nearby.run(f"{write} {A} {VALUE}")
     assert store.run(read).endswith(VALUE.encode() + b"\r\n")
-    assert store.copies_sent() < 1.2
+    assert 1 < store.copies_sent() < 1.2
 
 
 @pytest.mark.parametrize("pop", [f"lpop {A}", f"blpop {A} 0", f"blpop {A} 60"])
@@ -132,7 +133,7 @@ def test_large_element_is_sent_once_and_not_put_back_meanwhile(store, pop):
     assert store.run(*[] if pop.startswith("b") else [pop]).endswith(VALUE.encode() + b"\r\n")
     store.wait(4)
     assert store.nearby.run(f"llen {A}") == b":0\r\n"
-    assert store.copies_sent() < 1.2
+    assert 1 < store.copies_sent() < 1.2
 
 
 def test_large_element_is_not_fetched_again_for_a_client_that_reads_slowly(store):
@@ -140,7 +141,7 @@ def test_large_element_is_not_fetched_again_for_a_client_that_reads_slowly(store
     store.client.send(f"lpop {A}")
     store.wait(15)
     assert store.nearby.run(f"llen {A}") == b":0\r\n"
-    assert store.copies_sent() < 1.2
+    assert 1 < store.copies_sent() < 1.2
 
 
 def test_pop_and_wait_are_kept_while_a_large_command_fills_the_link(store):
@@ -162,7 +163,7 @@ def test_large_published_message_is_sent_once_and_its_subscriber_stays_counted(s
     store.wait(5)
     assert (channel, store.nearby.run("pubsub numsub c")[-4:]) == (b":1\r\n", b":1\r\n")
     assert store.replies_of(store.client).endswith(VALUE.encode() + b"\r\n")
-    assert store.copies_sent() < 1.2
+    assert 1 < store.copies_sent() < 1.2
 
 
 def test_waits_and_feeds_last_at_a_leader_of_the_previous_release(store, old_leader):
