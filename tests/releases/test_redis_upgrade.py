@@ -197,14 +197,15 @@ def test_sharded_store_with_a_group_of_each_release(installation, tmp_path):
         sharded_store(tmp_path / "store", *flags) as folder,
         traffic(port, port + 100) as wait_until_served,
     ):
+        move_shard(folder, 0, 1)
         installation.install(CURRENT)
         restart(port + 100)
         wait_until_served()
         assert_messages_pass(port, port + 100)
-        for group in (1, 2, 1):
-            move_shard(folder, 0, group)
-            wait_until_served()
+        move_shard(folder, 0, 2)
+        wait_until_served()
         succeed("kv", "upgrade", "--cluster", folder)
+        move_shard(folder, 0, 1)  # only now has this group reached the shard's format level
         wait_until_served()
         assert info_at(port, "engine_version") == NEW
 
