@@ -96,6 +96,8 @@ def _ask_replicas(
             if works and part != CONTROLLER:
                 raise
             return {}, []  # its admin endpoints are unknown
+        if not (works or found or replicas.folder):
+            return {}, []  # the overview names the hosts, and the recovery
         return found, [*find_outages(replicas, found).warnings(part), *find_warnings(found, part)]
 
     parts = [*overview.groups, CONTROLLER]
