@@ -164,9 +164,14 @@ def forget(argv: list[str]) -> int:
     parser.positional("folder", "STORE", "the folder that `up` or `serve` gets as --dir")
     flags = _parse(parser, argv)
     from engine.kv.redis_access import forget_access
+    from engine.shards.deployments.local_store import has_running_parts
+    from engine.shards.deployments.store_folders import has_cluster
+    from engine.shards.deployments.store_process import is_running
     from engine_cmd.kv.redis_flags import store_folder
 
     folder = store_folder(flags.folder)
+    if has_cluster(folder) and (is_running(folder) or has_running_parts(folder)):
+        raise RefusedError(f"The store in {folder} is up: first stop it with `engine kv down`.")
     if not forget_access(folder):
         raise NotFoundError(f"{flags.folder} remembers no Redis users or TLS files.")
     print_result(flags, {"dir": folder})

@@ -231,7 +231,8 @@ def _group_status(endpoints: ClusterEndpoints, timeout: float | None) -> Report:
         replicas.append({**replica_json(replica, None), "reachable": False, **outage.as_json()})
         state = "" if outage.state in (SILENT, UNKNOWN) else f"; {SUMMARIES[outage.state]}"
         lines.append(f"replica {replica.id}: no answer at {replica.admin}{state}")
-    error = None if leader else f"No leader: {len(statuses)} of {len(members)} replicas reachable."
+    reachable = f"{len(statuses)} of {len(members)} replicas reachable"
+    error = None if leader else f"{endpoints.no_leader_text(statuses)}: {reachable}."
     result: dict[str, object] = {"leader": leader, "term": term, "replicas": replicas}
     return Report(result, lines, error, [*outages.warnings(), *find_warnings(statuses)])
 

@@ -67,8 +67,8 @@ class LeaderCache:
         self.unreachable: set[str] = set()
         """Servers that are connected, but from which not even small messages arrive."""
         self.forwards_until: Nanos = 0
-        """Time until which the server `confirmed` is a follower that forwards the requests; 0 if it
-        is the leader."""
+        """If the server `confirmed` is a follower that forwards the requests, the time at which to
+        look for the leader again; otherwise 0."""
 
     @property
     def server(self) -> str:

@@ -127,6 +127,8 @@ def upgrade(installation, store_folder, replicas):
 def test_plain_store_can_be_upgraded(installation, tmp_path):
     with cluster(tmp_path) as group:
         lease = fill(group.dir)
+        ran = installation.run(CURRENT, "kv", "upgrade", "--cluster", group.dir)
+        assert (ran.code, f"still runs {PREVIOUS}.0 after its restart" in ran.err) == (6, True), ran
         with load(group.dir, tmp_path):
             upgrade(installation, group.dir, 3)
         for version in (PREVIOUS, CURRENT):

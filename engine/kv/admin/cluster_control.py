@@ -45,11 +45,16 @@ def version_of(status: Status) -> str | None:
     return names[0].removeprefix(VERSION_PREFIX) if names else None
 
 
+def release_of(version: str | None) -> tuple[int, ...]:
+    """Return the first two numbers of a version."""
+    return tuple(map(int, (version or "0").split(".")[:2]))
+
+
 def check_releases(statuses: Mapping[int, Status], part: str | None = None) -> None:
     """Raise RefusedError if one of these replicas runs an unsupported release. `part` names their
     group in a sharded store."""
     for number, status in statuses.items():
-        if tuple(map(int, (version_of(status) or "0").split(".")[:2])) < PREVIOUS_RELEASE:
+        if release_of(version_of(status)) < PREVIOUS_RELEASE:
             raise mixture_error(f"Replica {number} of {part}" if part else f"Replica {number}")
 
 

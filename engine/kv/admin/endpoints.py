@@ -141,9 +141,23 @@ class ClusterEndpoints(Record):
                 patience = SILENCE_SECONDS
             elif not may_elect or not deadline.wait():
                 raise ConnectionFailed(
-                    f"No leader, so nothing was changed: {len(statuses)} of "
+                    f"{self.no_leader_text(statuses)}, so nothing was changed: {len(statuses)} of "
                     f"{len(self.replicas)} replicas reachable."
                 )
+
+    def hidden_leader(self, statuses: Mapping[int, Status]) -> AnyReplica | None:
+        """Return the replica on another host that does not answer here, but that all others
+        follow; None if there is none."""
+        followed = {status.leader for status in statuses.values()}
+        silent = [] if self.folder else [one for one in self.replicas if one.id not in statuses]
+        return next((one for one in silent if one.member and followed == {one.member}), None)
+
+    def no_leader_text(self, statuses: Mapping[int, Status]) -> str:
+        """Return the first words of the error for statuses among which there is no leader's."""
+        leader = self.hidden_leader(statuses)
+        return (
+            f"Replica {leader.id} leads, but cannot be reached from here" if leader else "No leader"
+        )
 
 
 def _listens_here(replica: AnyReplica) -> bool:

@@ -11,7 +11,7 @@ import os
 from collections.abc import Collection
 
 from engine.errors import RefusedError
-from engine.kv.admin.cluster_control import version_of
+from engine.kv.admin.cluster_control import release_of, version_of
 from engine.kv.redis_access import has_users
 from engine.kv.upgrade_rule import PREVIOUS_RELEASE
 from engine.replica.client_messages import Status
@@ -24,7 +24,7 @@ CUT_OFF = "Redis clients of other accounts"
 
 def serves_any_account(status: Status) -> bool:
     """Return whether a replica has a Redis port that is open to every account of its machine."""
-    release = tuple(map(int, (version_of(status) or "0").split(".")[:2]))
+    release = release_of(version_of(status))
     return release == PREVIOUS_RELEASE and bool(status.redis) and not has_users(status)
 
 

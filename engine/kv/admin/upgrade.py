@@ -11,8 +11,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from time import monotonic
 from typing import TYPE_CHECKING
 
+from engine import __version__
 from engine.errors import EngineError, RefusedError
-from engine.kv.admin.cluster_control import current_leader, replica_pid, version_of
+from engine.kv.admin.cluster_control import current_leader, release_of, replica_pid, version_of
 from engine.kv.admin.endpoints import AnyReplica, ClusterEndpoints
 from engine.kv.admin.redis_clients import check_before_command, serves_any_account
 from engine.kv.admin.restart_methods import Method, choose_method
@@ -113,6 +114,13 @@ class GroupUpgrade:
             statuses = self._wait_until_back(replica, before)
             after, seconds = statuses[replica.id], round(monotonic() - began, 3)
             yield Restarted(replica.id, after.pid, version_of(before), version_of(after), seconds)
+            version = version_of(after)
+            if version == version_of(before) and release_of(version) < release_of(__version__):
+                raise RefusedError(
+                    f"Replica {replica.id} still runs {version} after its restart: install "
+                    f"{__version__} where it was started, or give a command after `--` that starts "
+                    "it from another installation"
+                )
 
     def _method(self, replica: AnyReplica, statuses: Statuses) -> Method:
         status = statuses[replica.id]

@@ -62,8 +62,8 @@ DOUBLINGS_MAX = 5
 """Number of times that the time until a request is overdue may double, which takes it to 3.2 s. It
 doubles after as many repeats as there are servers. This limits the repeats of a request that is not
 answered in order, such as a slow query of a replicated class."""
-FORWARD_FOR: Nanos = 5 * SECOND
-"""Time after which a client whose requests are forwarded looks for the leader again."""
+FORWARD_FOR: Nanos = SECOND
+"""Interval at which a client whose requests are forwarded asks who leads."""
 AVOID_SERVER_FOR: Nanos = SECOND // 5
 """Time during which a server that did not respond is avoided, even if others name it as leader."""
 NO_LEADER_BACKOFF: Nanos = SECOND // 50
@@ -243,9 +243,12 @@ class ClientCore:
                     self._avoid(frame.address)
                     if frame.address == cache.confirmed:
                         cache.forget_leader()
-        if probe.is_forwarded and cache.forwards_until:
-            return  # one follower is enough
-        if rejection is None and probe.mode != LOCAL and probe.address in cache.servers:
+        if rejection is not None:
+            if cache.forwards_until and rejection.leader and cache.may_reach(rejection.leader):
+                cache.forget_leader()
+            return
+        is_news = not cache.forwards_until if probe.is_forwarded else probe.mode != LOCAL
+        if is_news and probe.address in cache.servers:
             cache.confirmed = probe.address
             cache.forwards_until = self.now + FORWARD_FOR if probe.is_forwarded else 0
             cache.current, self._backoff_until = cache.servers.index(probe.address), 0
@@ -329,12 +332,9 @@ class ClientCore:
         leader = cache.addresses.get(message.leader, "")
         if server == cache.confirmed and leader != server:
             cache.forget_leader()
-        is_unreachable = leader in cache.unreachable
-        if is_unreachable:
-            self._sends.append(Send(control(leader), self._time_request))
         if message.leader and not cache.may_reach(message.leader):
-            self._sends.append(self._probes.send(Probe(server, READ, is_forwarded=True)))
-        is_avoided = is_unreachable or self._avoided_until.get(leader, 0) > self.now
+            self._probe_leader(Probe(server, LOCAL, is_forwarded=True))  # needs no heartbeats
+        is_avoided = leader in cache.unreachable or self._avoided_until.get(leader, 0) > self.now
         if leader in cache.servers and not is_avoided:
             cache.switch_to(message.leader)
             if leader not in cache.connected:  # the others would redirect us again at once
@@ -343,6 +343,12 @@ class ClientCore:
             self._backoff_until = self.now + NO_LEADER_BACKOFF
             if server == cache.server:
                 self._try_next_server()
+
+    def _probe_leader(self, probe: Probe) -> None:
+        """Send a probe to a follower, and find out whether the silent replicas are back."""
+        self._sends.append(self._probes.send(probe))
+        for server in sorted(self.leader_cache.unreachable.intersection(self.leader_cache.servers)):
+            self._sends.append(Send(control(server), self._time_request))
 
     def _avoid(self, server: str) -> None:
         """Stop using a server for `AVOID_SERVER_FOR`, and switch to another if it is the current
@@ -483,7 +489,8 @@ class ClientCore:
             self._unsent = [request for request in self._unsent if not request.done]
             return
         if 0 < self.leader_cache.forwards_until <= self.now:
-            self.leader_cache.forget_leader()
+            self.leader_cache.forwards_until = self.now + FORWARD_FOR
+            self._probe_leader(Probe(server, READ, is_forwarded=False))
         if self._replicated_time is None:
             for request in self._unsent:
                 if request.needs_session() and not request.done:

@@ -54,7 +54,9 @@ class FencedLock(LockProtocol[Store]):
 
     The thread renews after each third of `ttl`, but not while a C function holds the GIL. It
     reports a loss when a renewal finds one, or when renewals have failed until a sixth of the lease
-    is left; `check_held` then raises LockLost.
+    is left; `check_held` then raises LockLost. The thread goes on trying, since the block may still
+    be at work. If the store returns in time, the lock is therefore held until the block ends: so
+    leave the block after a loss.
 
     Any thread may renew or release the lock, but each contender needs an object of its own. A
     forked child does not hold the lock of its parent, and does not release it at the end of a

@@ -79,6 +79,11 @@ def find_outages(cluster: ClusterEndpoints, statuses: Mapping[int, Status]) -> G
     has_majority = _has_majority(cluster, statuses)
     if not cluster.folder:
         found = {one.id: _remote_outage(cluster, one, has_majority=has_majority) for one in silent}
+        if leader := cluster.hidden_leader(statuses):
+            advice = f"check the network between this machine and {leader.admin}"
+            found[leader.id] = Outage(
+                SILENT, None, Problem("{} runs, but does not answer", "", advice)
+            )
     elif not (statuses or _listens(cluster)) and (outage := supervisor_outage(cluster.folder)):
         return GroupOutages({replica.id: outage for replica in silent})
     else:
@@ -125,7 +130,8 @@ def supervisor_outage(folder: str) -> Outage | None:
             FAILING, "The supervisor of {} fails at each start", child.reason, log, advice
         )
     reason = "it has ended without `down`" if record else ""
-    return _outage(STOPPED, "No supervisor runs {}", reason, log, f"run {_up_command(folder)}")
+    advice = f"run {_up_command(folder)} with its usual flags, such as --redis"
+    return _outage(STOPPED, "No supervisor runs {}", reason, log, advice)
 
 
 def _listens(cluster: ClusterEndpoints) -> bool:

@@ -16,6 +16,7 @@ from engine.kv.client.core import (
     AVOID_SERVER_FOR,
     DOUBLINGS_MAX,
     FORGET_RESPONSE_AFTER,
+    FORWARD_FOR,
     NO_LEADER_BACKOFF,
     PROBE_AFTER,
     ClientCore,
@@ -371,6 +372,25 @@ def test_forwarding_ends_when_the_leader_connects(client: ClientHarness) -> None
     client.answer(SERVERS[0], msgpack.unpackb(forwarded.request.frame)[0], OK)
     client.submit(put())
     assert [type(message) for _, message in client.step()] == [ClientRequest]
+
+
+@pytest.mark.parametrize("leader", [1, 2])
+def test_forwarding_goes_on_until_another_leader_is_named(
+    client: ClientHarness, leader: int
+) -> None:
+    client.learn_members()
+    client.step(LinkChanged(peer(SERVERS[2]), False))
+    client.submit(put(), timeout=10 * SECOND)
+    client.step()
+    client.reject(SERVERS[0], client.frame()[2][0], MEMBERS[SERVERS[2]])
+    for _ in ("the probe", "the write"):
+        client.answer(SERVERS[0], msgpack.unpackb(client.sent[0][1].request.frame)[0], OK)
+    client.submit(put(), timeout=10 * SECOND)
+    sent = client.step(later=FORWARD_FOR)
+    assert [type(message) for _, message in sent] == [ClientRequest, Forward]
+    client.reject(SERVERS[0], client.frame()[2][0], MEMBERS[SERVERS[leader]])
+    client.submit(put())
+    assert [type(one) for _, one in client.step()] == [Forward if leader == 2 else ClientRequest]
 
 
 def test_second_follower_that_could_forward_changes_nothing(client: ClientHarness) -> None:

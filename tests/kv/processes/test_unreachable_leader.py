@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from fixed_leader import FIXED_TIMING, fix_leader
@@ -17,7 +18,7 @@ from shards.running_store import sharded_store
 from support import WATCHDOG, engine, eventually
 
 from engine.errors import RefusedError
-from engine.kv.admin.endpoints import resolve_cluster
+from engine.kv.admin.endpoints import AdminEndpoint, ClusterEndpoints, resolve_cluster
 from engine.kv.aio import AsyncStore
 from engine.kv.client import Store, operations
 from engine.kv.cluster_config import load_cluster
@@ -132,3 +133,10 @@ def test_forwarded_request_has_the_rights_of_its_own_key(tmp_path: Path) -> None
             use(store, "k")
             with pytest.raises(RefusedError, match="has the role client"):
                 store.run(operations.configure({"leases": 1000}))
+
+
+def test_status_names_a_leader_that_only_the_operator_cannot_reach() -> None:
+    replicas = tuple([AdminEndpoint(at, f"tcp://127.0.0.1:{at}", 10 + at) for at in (1, 2, 3)])
+    endpoints, follower = ClusterEndpoints(replicas, "", {}), SimpleNamespace(leader=13)
+    assert endpoints.no_leader_text({1: follower, 2: follower}).startswith("Replica 3 leads, but")
+    assert endpoints.no_leader_text({1: follower, 2: SimpleNamespace(leader=0)}) == "No leader"

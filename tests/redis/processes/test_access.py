@@ -146,6 +146,7 @@ def test_missing_or_damaged_files_are_refused_until_forgotten(security: Security
     assert succeed("keys forget store")["dir"] == os.path.abspath("store")
     assert engine("keys", "forget", "store").code == 3
     with up("kv") as ports:
+        assert "is up: first stop it" in engine("keys", "forget", "store").err
         assert_own_account_only(*ports)
 
 
