@@ -787,7 +787,7 @@ def test_cluster_recovers_after_supervisor_is_killed(tmp_path: Path) -> None:
         assert ran.code == 4
         assert ran.err.splitlines() == [
             "engine: warning: No supervisor runs replicas 1, 2 and 3 (it has ended without "
-            f"`down`): run `engine kv up --dir {made.dir}`.",
+            f"`down`): run `engine kv up --dir {made.dir}` with its usual flags, such as --redis.",
             "engine: No leader: 0 of 3 replicas reachable.",
         ]
         assert ran.out.count("no answer at ipc://") == 3

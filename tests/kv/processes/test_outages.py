@@ -116,7 +116,8 @@ def test_store_without_a_supervisor(tmp_path: Path) -> None:
     row, warnings = wait_for(folder, 1, "stopped")
     assert warnings == {
         "down": "No supervisor runs replica 1 (it has ended without `down`; log: "
-        f"{folder}/up.log): run `engine kv up --dir {folder}`."
+        f"{folder}/up.log): run `engine kv up --dir {folder}` with its usual flags, such as "
+        "--redis."
     }
     follow(row["advice"])
     assert is_healthy(folder)

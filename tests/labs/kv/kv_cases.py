@@ -20,7 +20,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
-from engine.kv.client.core import RETRY_AFTER
+from engine.kv.client.probes import PROBE_AFTER
 from engine.kv.locks.fenced import FencedLock
 from engine.sansio import SECOND
 from engine.verify.history import Operation
@@ -435,7 +435,7 @@ def check_put(clerk: Any, key: str, value: str, version: int, expected: str = "o
     result = clerk.put_version(key, value, version)
     if result != expected:
         assert result == "maybe", f"{result} instead of {expected}"
-        assert clerk.lab.now() - began >= RETRY_AFTER / SECOND, "maybe, without a retry"
+        assert clerk.lab.now() - began >= PROBE_AFTER / SECOND, "maybe, without a retry"
         assert expected != "ok" or clerk.get_version(key) == (value, version + 1)
 
 

@@ -186,7 +186,7 @@ def test_metrics_and_data_of_a_sharded_store(
             "1 of 4 shards are not served.",
             "Group 3: No replica answers.",
             f"Group 3: No supervisor runs replica 1 (log: {folder}/shards/3/up.log): "
-            f"run `engine shards up --dir {folder}`.",
+            f"run `engine shards up --dir {folder}` with its usual flags, such as --redis.",
         ]
         eventually(lambda: page.status()["sentences"] == sentences, description="a missing group")
         assert (page.status()["level"], page.status()["figures"]) == ("bad", {})
