@@ -510,11 +510,8 @@ def test_named_by_endpoints(three: Cluster, kv: InProcess) -> None:
     leader = next(replica for replica in load_cluster(three.dir) if replica.id == three.leader())
     assert kv("get", "named", "--cluster", leader.client) == (0, "v\n", "")
     other = next(replica for replica in load_cluster(three.dir) if replica.id != leader.id)
-    word = "1 of 1 replicas reachable; this member is not the leader"
-    assert_times_out(kv, word, "get", "k", "--cluster", other.client)
-    brief = ("--cluster", other.client, *SHORT_TIMEOUT)
-    ran = kv("put", "k", "v", *brief)  # the last retry may have been received
-    assert (ran.code, ran.out) in [(4, ""), (5, "")], ran
+    assert kv("put", "named", "forwarded", "--cluster", other.client).code == 0
+    assert kv("get", "named", "--cluster", other.client) == (0, "forwarded\n", "")
     for verb in ADMIN_VERBS:
         word = "is not accepted here. Are these the replicas' --admin endpoints?"
         kv.fails(6, word, verb, *CLUSTER_VERBS[verb].split(), "--cluster", ends)

@@ -59,6 +59,7 @@ class Trial:
         """Write values of this size, and return their number."""
         count = self.setting.mebibytes * MEBIBYTE // size
         self.client.prepare("fill", count, size)
+        self.late_bytes()  # or the slower follower's copies would count in the measurement
         return count
 
     def slow_down(self) -> None:

@@ -297,9 +297,9 @@ def test_export_of_a_busy_stream_can_be_imported(kv, servers, monkeypatch):
         for _ in range(10):
             ours.xadd("jobs", {"f": "v"})
         monkeypatch.setattr(members, "page_of", page_after_work)
-        assert "changed during the export" in kv("export", "lines").err
+        assert kv("export", "lines")[::2] == (0, "")
         assert kv("import", "lines") == (0, "imported 1 key\n", "")
-        assert ours.xpending("jobs", "g")[0] == ours.xlen("jobs") > 10
+        assert (ours.xpending("jobs", "g")[0], ours.xlen("jobs")) == (0, 10), "as it began"
 
 
 def test_redis_without_pexpiretime_keeps_the_expiry(kv, tmp_path):

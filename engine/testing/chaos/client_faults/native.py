@@ -20,7 +20,7 @@ from engine.kv.messages import (
     WrongShard,
 )
 from engine.kv.sharding import shard_in
-from engine.replica.client_messages import Rejected
+from engine.replica.client_messages import Forward, Rejected
 from engine.testing.chaos.client_faults.requests import (
     ATTACH,
     GRANT,
@@ -32,6 +32,7 @@ from engine.testing.chaos.client_faults.requests import (
 )
 from engine.testing.chaos.proxy.zmtp import LONG, Message
 from engine.wire import codec, envelope
+from engine.wire.schema import class_by_kind
 
 _KEYED = commands.operations_with("key") | commands.operations_with("start")
 _LEASE_POSITIONS = commands.operations_with("lease")
@@ -207,12 +208,15 @@ def _frames(content: ClientRequest | ClientRequests | ClientResponse) -> list[An
 def _decode(message: Message) -> Any:
     try:
         kind, _, _, body = envelope.unpack(message.raw[message.begin :])
-        return codec.decode(kind, body)
+        content = codec.decode(kind, body)
     except codec.DecodeError:
         return None
+    return content.request if isinstance(content, Forward) else content
 
 
 def _encode(original: Message, content: object) -> bytes:
     kind, cluster, link, _ = envelope.unpack(original.raw[original.begin :])
+    if class_by_kind[kind] is Forward:
+        content = Forward(content)
     frame = envelope.pack(kind, cluster, link, codec.encode(content)[1])
     return bytes([LONG]) + len(frame).to_bytes(8, "big") + frame
