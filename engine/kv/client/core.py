@@ -303,7 +303,9 @@ class ClientCore:
             self._on_probe_reply(number, message)
         if message.reason == DISKS_FULL:
             frames = [frame for frame in frames if not self._refuse_writes(frame)]
-        if any(not frame.stale for frame in frames):
+        # A frame that was sent before the forwarding began says nothing against it.
+        is_direct = not self.leader_cache.forwards_until
+        if any(not frame.stale and (is_direct or frame.is_forwarded) for frame in frames):
             self._follow_redirect(server, message)
         for frame in frames:
             for request in frame.requests:

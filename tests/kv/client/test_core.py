@@ -393,6 +393,21 @@ def test_forwarding_goes_on_until_another_leader_is_named(
     assert [type(one) for _, one in client.step()] == [Forward if leader == 2 else ClientRequest]
 
 
+def test_rejection_of_an_earlier_attempt_does_not_end_the_forwarding(client: ClientHarness) -> None:
+    """On a long link, the next attempt is under way before the probe is answered."""
+    client.learn_members()
+    client.step(LinkChanged(peer(SERVERS[2]), False))
+    client.submit(put())
+    client.step()
+    client.reject(SERVERS[0], client.frame()[2][0], MEMBERS[SERVERS[2]])
+    probe = msgpack.unpackb(client.sent[0][1].request.frame)[0]
+    client.step(later=NO_LEADER_BACKOFF)
+    address, _, (attempt, _) = client.frame()
+    client.answer(SERVERS[0], probe, OK)
+    client.reject(address, attempt, MEMBERS[SERVERS[2]])
+    assert [msgpack.unpackb(one.request.frame)[1][2:] for _, one in client.sent] == [list(put())]
+
+
 def test_second_follower_that_could_forward_changes_nothing(client: ClientHarness) -> None:
     client.learn_members()
     client.step(LinkChanged(peer(SERVERS[2]), False))
