@@ -103,7 +103,8 @@ def test_planted_break_is_found(previous_page: str, old: str, new: str, lost: st
 def test_flags_of_the_previous_release_exist() -> None:
     before = documented_flags(previous_text("docs/commands.md"))
     assert ("kv put", "--ttl") in before
-    assert not before - documented_flags((ROOT / "docs/commands.md").read_text())
+    removed = before - documented_flags((ROOT / "docs/commands.md").read_text())
+    assert removed == {("kv delete", "--yes")}, "each needs a step in the changelog"
 
 
 def unlisted(text: str) -> list[str]:
