@@ -15,10 +15,10 @@ from engine.shards.admin.overview import Overview, group_problems, survey
 from engine.shards.admin.shard_map import SERVING, UNREACHABLE, ShardPlace, format_shards
 from engine.shards.deployments.deployment import Deployment
 from engine.shards.registry import Registry
-from engine.waiting import Deadline
+from engine.waiting import Deadline, pause
 
 SURVEY_SECONDS = 0.1
-"""Interval at which all groups are asked for their state."""
+"""Shortest interval at which all groups are asked for their state."""
 PROGRESS_SECONDS = 2.0
 """Shortest interval between two lines about the progress of moves."""
 
@@ -129,8 +129,8 @@ def follow_moves(
     """
     last_line, line_at, working_at, total = "", 0.0, monotonic(), len(targets or ())
     last_copied: dict[int, int | None] = {}
-    copied_at, last_stuck = working_at, ""
-    unlimited = Deadline(None, SURVEY_SECONDS)
+    began = copied_at = working_at
+    last_stuck = ""
     while True:
         overview, now = survey(store), monotonic()
         pending = _unsettled(overview, targets)
@@ -158,7 +158,8 @@ def follow_moves(
             if stuck and not last_stuck:
                 report(stuck)
             copied_at, last_stuck = monotonic(), stuck
-        unlimited.wait()
+        # A survey connects to every replica, and on a slow link it competes with a long move.
+        pause(min(max(SURVEY_SECONDS, (now - began) / 8), PROGRESS_SECONDS))
 
 
 def _lack_of_room(store: Deployment, overview: Overview, pending: list[ShardPlace]) -> str:
