@@ -53,6 +53,15 @@ class Candidate(Role):
         if self.is_pre_vote:
             self.raft.become_follower(self.raft.term, 0)
 
+    def on_pre_vote_granted(self, request: VoteRequest) -> None:
+        """Give way to a member with a lower ID. When an outage ends, all members request pre-votes
+        at once, and would split the vote. Give way only once in a term, since the other member may
+        be unable to receive replies."""
+        raft = self.raft
+        if self.is_pre_vote and request.sender < raft.node_id and request.term > raft.yielded_term:
+            raft.yielded_term = request.term
+            raft.become_follower(raft.term, 0)
+
     def _requested_term(self) -> int:
         """Return the term for which votes are requested. A pre-vote asks about the next term."""
         return self.raft.term + 1 if self.is_pre_vote else self.raft.term

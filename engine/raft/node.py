@@ -128,6 +128,8 @@ class Raft:
         """Time until which the leader of an idle group need not send anything."""
         self.failed_campaigns = 0
         """Number of failed campaigns since the last contact with a leader."""
+        self.yielded_term = 0
+        """Last term for which this member gave up its pre-vote in favour of another member's."""
         self.write_ticket = self.synced_ticket = 0
         """Sequence numbers of the last batch of disk writes that was submitted, and of the last
         that was synced."""

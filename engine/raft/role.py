@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from engine.raft.messages import NOT_LEADER, Message, Request
+from engine.raft.messages import NOT_LEADER, Message, Request, VoteRequest
 from engine.sansio import Link, Nanos, Send
 
 if TYPE_CHECKING:
@@ -56,6 +56,9 @@ class Role:
 
     def on_vote_granted(self) -> None:
         """Handle a vote that this member granted to another candidate."""
+
+    def on_pre_vote_granted(self, request: VoteRequest) -> None:
+        """Handle a pre-vote that this member granted."""
 
     def on_synced(self) -> None:
         """Handle writes that were synced to disk."""

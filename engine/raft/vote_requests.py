@@ -35,7 +35,9 @@ class VoteRequestHandler:
         term = raft.term
         if request.pre:
             granted = request.term > raft.term and self.is_up_to_date(request)
-            term = request.term if granted else raft.term
+            if granted:
+                term = request.term
+                raft.role.on_pre_vote_granted(request)
         else:
             # It has not voted for another candidate in this term.
             granted = raft.vote in (0, request.sender) and self.is_up_to_date(request)
