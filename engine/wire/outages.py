@@ -23,6 +23,9 @@ STALLED_RETRANSMITS, STALLED_MS = 2, 1000
 """A connection is stalled after this many retransmission timeouts in a row, once nothing has been
 acknowledged for this long. The kernel adapts its timeout to the link, so a slow link is no stall.
 """
+TRIAL_INTERVAL: Nanos = SECOND // 10
+TRIALS_MAX = 4
+"""Number of trials that wait at the same time, since a round trip may exceed their interval."""
 TRIAL_PAUSE: Nanos = SECOND
 """Pause after a trial that the host has answered. ZeroMQ's own attempts then get answers too."""
 _FIELDS = struct.Struct("=2xBB20xI28xI84xI")
@@ -55,7 +58,7 @@ class OutageWatch:
         self.check_at: Nanos | None = None
         """Time at which to call `must_redial`."""
         self._descriptor: int | None = None
-        self._trial: socket.socket | None = None
+        self._trials: list[socket.socket] = []
         self._next_trial_at: Nanos = 0
         self._was_connected = False
         """True once there has been a connection. No trials are made before."""
@@ -80,7 +83,7 @@ class OutageWatch:
 
     def stop(self) -> None:
         """Stop watching, until the next connection or attempt."""
-        self._close_trial()
+        self._close_trials()
         self._descriptor = self.check_at = None
 
     def must_redial(self, address: str, now: Nanos) -> bool:
@@ -96,28 +99,26 @@ class OutageWatch:
 
     def _host_answers(self, address: str, now: Nanos) -> bool:
         host, _, port = address.removeprefix("tcp://").rpartition(":")
-        error = errno.EINPROGRESS
         try:
             if now >= self._next_trial_at:
-                self._close_trial()
-                self._next_trial_at = now + CHECK_INTERVAL
-                self._trial = socket.socket(socket.AF_INET6 if "[" in host else socket.AF_INET)
-                self._trial.setblocking(False)
-            if self._trial is not None:
-                error = self._trial.connect_ex((host.strip("[]"), int(port)))
+                self._close_trials(keep=TRIALS_MAX - 1)
+                self._next_trial_at = now + TRIAL_INTERVAL
+                trial = socket.socket(socket.AF_INET6 if "[" in host else socket.AF_INET)
+                trial.setblocking(False)
+                self._trials.append(trial)
+            errors = {trial.connect_ex((host.strip("[]"), int(port))) for trial in self._trials}
         except OSError:  # no descriptor is free, for example
-            error = errno.ECONNREFUSED
-        if error in (errno.EINPROGRESS, errno.EALREADY):
-            self.check_at = now + CHECK_INTERVAL // 4
+            errors = {errno.ECONNREFUSED}
+        if errors <= {errno.EINPROGRESS, errno.EALREADY}:
+            self.check_at = now + TRIAL_INTERVAL // 4
             return False
-        self._close_trial()
-        is_open = error in (0, errno.EISCONN)
-        if is_open or error == errno.ECONNREFUSED:
+        self._close_trials()
+        is_open = bool(errors & {0, errno.EISCONN})
+        if is_open or errno.ECONNREFUSED in errors:
             self._next_trial_at = now + TRIAL_PAUSE
         self.check_at = self._next_trial_at
         return is_open
 
-    def _close_trial(self) -> None:
-        if self._trial is not None:
-            self._trial.close()
-            self._trial = None
+    def _close_trials(self, keep: int = 0) -> None:
+        while len(self._trials) > keep:
+            self._trials.pop(0).close()

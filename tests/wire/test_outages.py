@@ -16,7 +16,7 @@ from engine.sansio import SECOND, LinkChanged
 from engine.wire import monitored_socket
 from engine.wire.handshake import Resume
 from engine.wire.listener import Listener
-from engine.wire.outages import OutageWatch
+from engine.wire.outages import TRIALS_MAX, OutageWatch
 from engine.wire.reconnecting_dialer import ReconnectingDialer
 from engine.wire.token_auth import make_token
 
@@ -63,6 +63,7 @@ def test_trial_finds_the_end_of_an_outage() -> None:
         for _ in range(20):
             now += SECOND
             assert not watch.must_redial(address, now)
+        assert len(watch._trials) == TRIALS_MAX
         server.setsockopt(socket.SOL_SOCKET, DETACH_FILTER, 0)
         now += SECOND
         eventually(lambda: watch.must_redial(address, max(now, watch.check_at)), "an answer")
