@@ -62,11 +62,9 @@ class LabNetwork(Network):
         super().__init__(timeline, faults)
         self.message_faults: MessageFaults | None = None
 
-    def send(
-        self, pipe: Hashable, deliver: Callable[[Any], None], message: Any, *, once: bool = False
-    ) -> None:
+    def send(self, pipe: Hashable, deliver: Callable[[Any], None], message: Any, **options) -> None:
         if self.message_faults is None:
-            super().send(pipe, deliver, message, once=once)
+            super().send(pipe, deliver, message, **options)
             return
         rng = self.queue.rng
         request = message[0] in REQUEST_KINDS
