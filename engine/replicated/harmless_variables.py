@@ -70,14 +70,31 @@ class UserCode:
             return False
         return (depth == 0 and all(map(self._is_count, uses))) or self._is_lazy(name, uses, depth)
 
-    def only_seeds(self, name: str, is_attribute: bool) -> bool:
-        """Return whether no function but `__init__` uses the variable `name`. `self.name` is no use
-        of a global variable, nor of an attribute that `__init__` hides by assigning to it."""
+    def only_seeds(self, name: str, is_attribute: bool, classes: set[str]) -> bool:
+        """Return whether only the `__init__` of these classes uses the variable `name`. `self.name`
+        is no use of a global variable, nor of an attribute that `__init__` hides by assigning."""
         uses = [(use, self._function_of(use)) for use in self._mentions(name)]
-        early = [use for use, function in uses if getattr(function, "name", "") == "__init__"]
+        early = [use for use, function in uses if self._is_constructor(function, classes)]
         is_hidden = not is_attribute or any(_is_of_self(use) and _is_written(use) for use in early)
         later = [use for use, function in uses if function and use not in early]
         return all(is_hidden and _is_of_self(use) for use in later)
+
+    def constructs_once(self, classes: set[str]) -> bool:
+        """Return whether no function can run the `__init__` of one of these classes again."""
+        for name in (*classes, "__init__", "__class__", "cls", "type"):
+            for use in self._mentions(name):
+                function, call = self._function_of(use), self._call_of(use)
+                if call and name == "type":
+                    call = self._call_of(call)
+                if call and function and not self._is_constructor(function, classes):
+                    owners = {getattr(one, "name", "") for one in self._ancestors(use)}
+                    if name in classes or owners & classes:
+                        return False
+        return True
+
+    def _is_constructor(self, function: ast.AST | None, classes: set[str]) -> bool:
+        is_init = isinstance(function, ast.FunctionDef) and function.name == "__init__"
+        return is_init and getattr(self._parents[function], "name", "") in classes
 
     # --- syntax trees -----------------------------------------------------------------------------
 

@@ -19,6 +19,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
+from itertools import takewhile
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -48,8 +49,9 @@ class OutsideState:
     """Detects changes to the variables of the user's modules, which a snapshot of the replicated
     object would lose.
 
-    A variable whose value is among the object's own `attributes` is ignored if only `__init__` uses
-    it, since the snapshot has that value. `size` counts the bytes that the last check has read.
+    A variable whose value is among the object's own `attributes` is ignored if only the object's
+    `__init__` uses it, since the snapshot has that value. `size` counts the bytes that the last
+    check has read.
     """
 
     def __init__(self, definition: ReplicatedClass, attributes: Iterable[Any] = ()) -> None:
@@ -135,9 +137,16 @@ class OutsideState:
         separates the two, so any other use would read or change a stale copy."""
         kind, name, _ = variable
         function, _, last = name.rpartition(".")
+        # A base class that has other subclasses also initializes their objects.
+        bases = self._definition.cls.__mro__[:-1]
+        own = takewhile(lambda one: {*type.__subclasses__(one)} <= {*bases}, bases)
+        classes = {one.__name__ for one in own}
+        if not self._verdict("", "", lambda code: code.constructs_once(classes)):
+            return False
         if kind == _DEFAULT:
-            return function.endswith(".__init__")
-        return self._verdict(last, kind, lambda code: code.only_seeds(last, bool(function)))
+            return any(f".{function}".endswith(f".{one}.__init__") for one in classes)
+        is_attribute = bool(function)
+        return self._verdict(last, kind, lambda code: code.only_seeds(last, is_attribute, classes))
 
     def _is_harmless(self, name: str, depth: int | None) -> bool:
         if depth is None:

@@ -368,6 +368,22 @@ def test_variable_that_is_also_in_self_may_be_used_only_there(tmp_path, statemen
     assert replica.machine.outside_problem.partition(" has changed")[0] == text
 
 
+@pytest.mark.parametrize(
+    ("statement", "helper"),
+    [
+        ("Helper()", "class Helper:\n    def __init__(self): SEED.append(1)"),
+        ("Helper()", "class Helper:\n    def __init__(self, to=SEED): to.append(1)"),
+        ("self.first.append(1); self.__init__()", ""),
+        ("App().first.append(1)", ""),
+        ("type(self)().first.append(1)", ""),
+    ],
+)
+def test_only_the_first_call_of_the_own_constructor_may_use_it(tmp_path, statement, helper):
+    replica = app_that_runs(statement, tmp_path, SEEDED + helper)
+    replica.call("run")
+    assert "has changed" in replica.machine.outside_problem
+
+
 ZONE = """
 import datetime
 
