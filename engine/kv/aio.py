@@ -59,6 +59,7 @@ class AsyncStore:
     ) -> None:
         self._engine_timeout_ns = None if timeout is None else to_nanos(timeout)
         self._engine_connections = LoopConnections(connection_settings(cluster, token, via))
+        self._engine_scans = reads.OpenScans()
 
     @property
     def is_sharded(self) -> bool:
@@ -70,7 +71,10 @@ class AsyncStore:
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        self.close()
+        try:
+            await _run_steps(self, self._engine_scans.close())
+        finally:
+            self.close()
 
     def close(self) -> None:
         """Close the connections of this process. Pending requests and watches fail with
@@ -350,10 +354,13 @@ async def _delete(store: AsyncStore, whole: PreparedRequest) -> int:
 
 
 async def _attempt(store: AsyncStore, step: reads.Attempt) -> Any:
+    store._engine_scans.before(step)
     try:
-        return await store.run(step.request, step.timeout(store._engine_timeout_ns))
+        result = await store.run(step.request, step.timeout(store._engine_timeout_ns))
     except EngineError:
-        return None
+        result = None
+    store._engine_scans.after(step)
+    return result
 
 
 async def _read_pages(store: AsyncStore, scan: RangeScan) -> AsyncGenerator[Page]:

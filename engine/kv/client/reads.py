@@ -14,19 +14,45 @@ from engine.kv.client.kinds import NoValue, WrongKind
 from engine.kv.client.operations import KeyValue, PreparedRequest, Text, as_bytes
 from engine.kv.sharding import shard_of
 from engine.record import Record
+from engine.runtime.forks import process_identity
 from engine.sansio import SECOND, Nanos
 
 
 class Attempt(Record):
     """Step of a read that may fail: its result is that of `request`, or None after an error or
-    after `seconds`."""
+    after `seconds`. If `request` opens a scan, `closing` is the step that closes it."""
 
     request: PreparedRequest
     seconds: float
+    closing: Attempt | None = None
 
     def timeout(self, limit: Nanos | None) -> float:
         """Return the timeout in seconds for a client whose own timeout is `limit`."""
         return self.seconds if limit is None else min(self.seconds, limit / SECOND)
+
+
+class OpenScans:
+    """Steps that close the scans which a client has open. The client runs them before it closes
+    its connections, since an iterator may outlive it. A copy starts empty."""
+
+    def __init__(self) -> None:
+        self._process_of: dict[Attempt, int] = {}
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return OpenScans, ()
+
+    def before(self, step: Attempt) -> None:
+        if step.closing is not None:
+            self._process_of[step.closing] = process_identity()
+
+    def after(self, step: Attempt) -> None:
+        self._process_of.pop(step, None)
+
+    def close(self) -> Steps[None]:
+        """Close the scans of this process, unless the store does not answer."""
+        for step, process in [*self._process_of.items()]:
+            if process == process_identity() and (yield step) is None:
+                return
 
 
 type Steps[Result] = Generator[list[PreparedRequest] | Attempt, Any, Result]

@@ -93,7 +93,8 @@ class Hold:
     def open(self, start: bytes, end: bytes, flags: int) -> Steps[Page]:
         """Open the scan. Return a page without keys, with the store's revision, and with the number
         of keys unless `flags` name an earlier revision."""
-        page: Page | None = yield Attempt(self._request(WRITE, start, end, flags), self._seconds)
+        request = self._request(WRITE, start, end, flags)
+        page: Page | None = yield Attempt(request, self._seconds, self._closing(WRITE))
         if page is None:
             self._modes.append(self._read_mode)
             (page,) = yield [self._request(self._read_mode, start, end, flags)]
@@ -111,7 +112,10 @@ class Hold:
     def close(self) -> Steps[None]:
         """Close the scan. If that fails, the store drops it later."""
         for mode in self._modes:
-            yield Attempt(self._request(mode, *EMPTY_RANGE, commands.IN_SCAN), SHORT_SECONDS)
+            yield self._closing(mode)
+
+    def _closing(self, mode: int) -> Attempt:
+        return Attempt(self._request(mode, *EMPTY_RANGE, commands.IN_SCAN), SHORT_SECONDS)
 
     def _request(self, mode: int, start: bytes, end: bytes, flags: int) -> PreparedRequest:
         op = commands.SCAN if mode == WRITE else commands.RANGE

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import atexit
 import sys
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from os import PathLike
 from time import monotonic
 from typing import Any, Self, Unpack
@@ -97,6 +99,7 @@ class Store(Closeable):
     ) -> None:
         self._engine_timeout_ns = None if timeout is None else to_nanos(timeout)
         self._engine_connections = StoreConnections(connection_settings(cluster, token, via))
+        self._engine_scans = reads.OpenScans()
 
     @property
     def is_sharded(self) -> bool:
@@ -107,7 +110,10 @@ class Store(Closeable):
     def close(self) -> None:
         """Close the connections of this process. Pending requests and watches of other threads fail
         with ConnectionFailed; a write that was already sent fails with OutcomeUnknown."""
-        self._engine_connections.close()
+        try:
+            _close_scans(self)
+        finally:
+            self._engine_connections.close()
 
     # --- keys -------------------------------------------------------------------------------------
 
@@ -480,10 +486,18 @@ def _delete(store: Store, whole: PreparedRequest) -> int:
 
 
 def _attempt(store: Store, step: reads.Attempt) -> Any:
+    store._engine_scans.before(step)
     try:
-        return store.run(step.request, step.timeout(store._engine_timeout_ns))
+        result = store.run(step.request, step.timeout(store._engine_timeout_ns))
     except EngineError:
-        return None
+        result = None
+    store._engine_scans.after(step)
+    return result
+
+
+def _close_scans(store: Store) -> None:
+    if not sys.is_finalizing():
+        store.run_steps(store._engine_scans.close())
 
 
 def _read_pages(store: Store, scan: RangeScan) -> Generator[Page]:
@@ -501,11 +515,13 @@ def _read_pages(store: Store, scan: RangeScan) -> Generator[Page]:
 def open_scan(store: Store, scan: RangeScan, *, with_members: bool = False) -> Iterator[None]:
     """Keep a scan open in the store during the block: see `RangeScan.open`. A forked child leaves
     it open for its parent."""
-    process = process_identity()
+    process, at_exit = process_identity(), partial(_close_scans, store)
     store.run_steps(scan.open(with_members=with_members))
+    atexit.register(at_exit)
     try:
         yield
     finally:
+        atexit.unregister(at_exit)
         if not sys.is_finalizing() and process == process_identity():
             store.run_steps(scan.close())
 

@@ -21,7 +21,9 @@ from support import WATCHDOG
 from engine.kv import commands
 from engine.kv.aio import AsyncStore
 from engine.kv.client import Store, operations
+from engine.kv.client.members import read_in_scan
 from engine.kv.client.routing_core import RoutingCore
+from engine.kv.client.scans import Hold
 from engine.kv.locks.fenced import FencedLock
 from engine.kv.locks.fenced_aio import AsyncFencedLock
 from engine.kv.messages import WRITE
@@ -156,7 +158,7 @@ class Workload:
             pass
 
     def _use_new_connection(self) -> None:
-        """Close a client that still has a watch."""
+        """Close a client that still has a watch and a scan."""
         with Store(self._folder, timeout=WATCHDOG) as store:
             self._use_leases(store, "leased")
             with store.watch("signal") as watch:
@@ -164,6 +166,8 @@ class Workload:
                 assert watch.wait(WATCHDOG) is not None
             abandoned = store.watch("other/", prefix=True)
             abandoned.wait(0)
+            held = store.run_steps(Hold(local=False).open(b"", b"", commands.WITH_MEMBERS))
+            assert store.run_steps(read_in_scan(b"{t}hash", held.revision))
             end = commands.end_session()
             store.run(operations.PreparedRequest(WRITE, end, True, lambda *_: None, b"signal"))
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,8 +14,9 @@ from kv.running_cluster import cluster, make_leader
 from shards.running_store import connect_controller, move_shard, sharded_store
 from support import WATCHDOG, engine
 
+from engine.kv import commands
 from engine.kv.aio import AsyncStore
-from engine.kv.client import KeyValue, Store, operations
+from engine.kv.client import Compacted, KeyValue, Store, operations
 
 pytestmark = pytest.mark.processes
 
@@ -85,3 +88,28 @@ def test_scan_survives_the_move_of_every_shard(tmp_path: Path) -> None:
                 return values
 
         assert asyncio.run(rewrite()).count(OLD) == len(KEYS)
+
+
+UNFINISHED_SCANS = [
+    "with Store(path) as store: rows = store.range(); next(rows)",
+    "rows = Store(path).range(); next(rows)",
+    """async def first():
+    async with AsyncStore(path) as store:
+        async for row in store.range(): return row""",
+    """async def first():
+    async for row in AsyncStore(path).range(): return row""",
+]
+
+
+def test_program_that_ends_during_a_scan_leaves_nothing_in_the_store(tmp_path: Path) -> None:
+    start = "import asyncio, sys\nfrom engine.kv.aio import AsyncStore\n"
+    start += "from engine.kv.client import Store\npath = sys.argv[1]\n"
+    with cluster(tmp_path) as group, Store(group.dir, timeout=WATCHDOG) as store:
+        for code in UNFINISHED_SCANS:
+            fill(store)
+            revision = store.info().revision
+            end = "\nasyncio.run(first())" if "async" in code else ""
+            subprocess.run([sys.executable, "-c", start + code + end, group.dir], check=True)
+            fill(store)
+            with pytest.raises(Compacted):
+                store.run(operations.page(b"", b"", 1, commands.IN_SCAN, revision=revision))

@@ -18,6 +18,7 @@ from engine.kv.client import Compacted, Store
 from engine.kv.client.key_export import KeyExport
 from engine.kv.client.key_records import KeyRecord
 from engine.kv.client.operations import PreparedRequest
+from engine.kv.client.reads import OpenScans
 from engine.kv.client.shard_operations import divide, find_shard, merge
 from engine.kv.containers import HASH, LIST
 from engine.kv.format_level import CURRENT_LEVEL, EXPIRY_LEVEL, encode_level
@@ -36,7 +37,7 @@ class Machine(Store):
     """Client that calls a state machine directly."""
 
     def __init__(self, level: int = CURRENT_LEVEL) -> None:
-        self._engine_timeout_ns = None
+        self._engine_timeout_ns, self._engine_scans = None, OpenScans()
         self.state, self.time, self.sequence = KvStateMachine(), 0, 0
         self.state.apply(encode_level(level))
         self.state.limits = self.state.limits._replace(history_events=2)

@@ -12,6 +12,7 @@ from engine.errors import OutcomeUnknown
 from engine.kv.client import operations
 from engine.kv.client.connection import CLOSED
 from engine.kv.client.pending_requests import PendingRequest, all_done, error_of_all
+from engine.kv.client.reads import OpenScans
 from engine.kv.client.routing_core import RoutingCore
 from engine.kv.client.store import Store
 from engine.kv.client.watches.store_watch import StoreWatch
@@ -114,6 +115,7 @@ class SimulatedClient(Store):
         self.core = RoutingCore(servers, Random(cluster.queue.rng.getrandbits(64)))
         self._clock, self._engine_timeout_ns = clock, to_nanos(seconds)
         self._engine_connections: Any = self
+        self._engine_scans = OpenScans()
         self._process = cluster.start(name, "client", self.core)
         self._finished = clock.event()
 
