@@ -93,8 +93,9 @@ class UserCode:
         return True
 
     def _is_constructor(self, function: ast.AST | None, classes: set[str]) -> bool:
-        is_init = isinstance(function, ast.FunctionDef) and function.name == "__init__"
-        return is_init and getattr(self._parents[function], "name", "") in classes
+        if not isinstance(function, ast.FunctionDef) or function.name != "__init__":
+            return False
+        return getattr(self._parents[function], "name", "") in classes
 
     # --- syntax trees -----------------------------------------------------------------------------
 
