@@ -33,6 +33,7 @@ no subject has: the store, the lower layers, the kernels, the build and the pinn
 ALL = " ".join(SUBJECTS)
 SHARED = (
     *(f"engine/mapreduce/{name}.py" for name in ("__init__", "job", "messages")),
+    *(f"engine/redis/{name}.py" for name in ("__init__", "net/__init__", "net/accounts")),
     *(f"benchmarks/store/{name}.py" for name in ("__init__", "replicated_counter")),
     "tests/fuzz/test_decoders.py",
     "tests/kv/client_suite/test_forks.py",
