@@ -30,10 +30,16 @@ def wait_until[T](
 
 class Deadline:
     """Timeout and poll interval for a hand-written polling loop. Use it instead of `wait_until` if
-    the loop keeps state between its checks."""
+    the loop keeps state between its checks.
 
-    def __init__(self, timeout: float | None, poll: float = POLL_SECONDS) -> None:
-        self.timeout, self._poll, self._began = timeout, poll, time.monotonic()
+    For costly checks, `poll_max` lets the interval grow to an eighth of the time waited so far.
+    """
+
+    def __init__(
+        self, timeout: float | None, poll: float = POLL_SECONDS, poll_max: float = 0
+    ) -> None:
+        self.timeout, self._began = timeout, time.monotonic()
+        self._poll, self._poll_max = poll, poll_max
 
     def renew(self) -> None:
         """Start the timeout again, as after progress."""
@@ -41,9 +47,10 @@ class Deadline:
 
     def wait(self) -> bool:
         """Wait until the next check is due. Returns False at once if the timeout has passed."""
-        if self.timeout is not None and time.monotonic() >= self._began + self.timeout:
+        now = time.monotonic()
+        if self.timeout is not None and now >= self._began + self.timeout:
             return False
-        time.sleep(self._poll)
+        time.sleep(max(self._poll, min((now - self._began) / 8, self._poll_max)))
         return True
 
 

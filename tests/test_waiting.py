@@ -30,3 +30,9 @@ def test_renewed_deadline_allows_the_whole_timeout_again(sleeps):
         assert [deadline.wait() for _ in range(3)] == [True, True, False]
         deadline.renew()
     assert sleeps == [1] * 4
+
+
+def test_interval_grows_with_the_time_waited_up_to_its_limit(sleeps):
+    deadline = Deadline(None, poll=8, poll_max=10)
+    assert all(deadline.wait() for _ in range(12))
+    assert sleeps == [8] * 9 + [9, 10, 10]

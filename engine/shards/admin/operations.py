@@ -15,7 +15,7 @@ from engine.shards.admin.overview import Overview, group_problems, survey
 from engine.shards.admin.shard_map import SERVING, UNREACHABLE, ShardPlace, format_shards
 from engine.shards.deployments.deployment import Deployment
 from engine.shards.registry import Registry
-from engine.waiting import Deadline, pause
+from engine.waiting import Deadline
 
 SURVEY_SECONDS = 0.1
 """Shortest interval at which all groups are asked for their state."""
@@ -129,8 +129,9 @@ def follow_moves(
     """
     last_line, line_at, working_at, total = "", 0.0, monotonic(), len(targets or ())
     last_copied: dict[int, int | None] = {}
-    began = copied_at = working_at
-    last_stuck = ""
+    copied_at, last_stuck = working_at, ""
+    # A survey connects to every replica, and on a slow link it competes with a long move.
+    polling = Deadline(None, SURVEY_SECONDS, PROGRESS_SECONDS)
     while True:
         overview, now = survey(store), monotonic()
         pending = _unsettled(overview, targets)
@@ -158,8 +159,7 @@ def follow_moves(
             if stuck and not last_stuck:
                 report(stuck)
             copied_at, last_stuck = monotonic(), stuck
-        # A survey connects to every replica, and on a slow link it competes with a long move.
-        pause(min(max(SURVEY_SECONDS, (now - began) / 8), PROGRESS_SECONDS))
+        polling.wait()
 
 
 def _lack_of_room(store: Deployment, overview: Overview, pending: list[ShardPlace]) -> str:
