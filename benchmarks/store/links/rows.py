@@ -16,6 +16,8 @@ BURST_BYTES = 2000
 QUIET_BYTES, QUIET_SECONDS = 30_000, 0.3
 """The links are quiet when they carry fewer bytes in this time."""
 SMALL_VALUE = MEBIBYTE // 8
+WATCHED_MAX = 30
+"""Number of values of 1 MiB that fit into engine's history."""
 
 
 class Setting(NamedTuple):
@@ -171,6 +173,12 @@ def requests(name: str, copies: int, hops: int, trial: Trial) -> Result:
     return trial.rated(result, count * MEBIBYTE, copies, hops)
 
 
+def watch(trial: Trial) -> Result:
+    """Replay past writes, but no more than the history for watches keeps."""
+    trial.setting = trial.setting._replace(mebibytes=min(trial.setting.mebibytes, WATCHED_MAX))
+    return requests("watch", 1, 1, trial)
+
+
 def outage(trial: Trial) -> Result:
     """Cut all links, and time the end of a write that the client repeats meanwhile."""
     trial.slow_down()
@@ -211,7 +219,7 @@ TRANSFERS = {
     "put": Row("puts of 1 MiB", partial(requests, "put", 3, 2)),
     "get": Row("gets of 1 MiB", partial(requests, "get", 1, 2)),
     "scan": Row("scan of values of 1 MiB", partial(requests, "scan", 1, 2)),
-    "watch": Row("watch of values of 1 MiB", partial(requests, "watch", 1, 1)),
+    "watch": Row("watch of values of 1 MiB", watch),
     "redis-set": Row("SET of 1 MiB at a follower", partial(requests, "redis_set", 3, 2), False),
     "redis-get": Row("GET of 1 MiB at a follower", partial(requests, "redis_get", 1, 2), False),
 }
