@@ -275,10 +275,10 @@ def test_restored_core_behaves_like_the_running_one(options: StepOptions) -> Non
     assert kinds == {one.TIMER, one.SYNC, one.DELIVER, one.PROPOSE, one.SEND_HEARTBEAT, one.CRASH}
 
 
-def test_renamed_nodes_behave_the_same() -> None:
+@pytest.mark.parametrize("options", [StepOptions(), StepOptions(pre_vote=True)])
+def test_renamed_nodes_behave_the_same(options: StepOptions) -> None:
     """A renamed node behaves the same under its new name."""
-    options = StepOptions()
-    for seed in range(ci_or_full(4, 100)):
+    for seed in range(ci_or_full(20, 100)):
         run = RandomWalk(seed, options)
         for _ in range(100):
             before, kind, value = run.step()

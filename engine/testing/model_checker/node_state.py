@@ -9,6 +9,8 @@ is left out, in a way that loses no behaviour:
 * No follower has recent contact with a leader, and no leader has recent contact with a quorum. Such
   contact would only make a node ignore vote requests. That is the same as losing them, which the
   search tries anyway.
+* A node never gives up its pre-vote in favour of a lower ID, so that all nodes are alike. That is
+  the same as losing the replies to its pre-vote.
 * A leader sends a heartbeat to a follower when the model checker decides so.
 * A candidate does not repeat its requests: they would be duplicates.
 * Network and disk delays only determine how many messages with entries a leader has in flight to a
@@ -68,7 +70,7 @@ STATE_FIELDS = {
 """Attributes of each class of the Raft core whose values a `NodeState` captures."""
 IGNORED_FIELDS = {
     Raft: "config node_id rng now membership missing_until disk_full leader_seen_at"
-    " heartbeat quiet_until entries_fit"
+    " heartbeat quiet_until entries_fit yielded_term"
     " failed_campaigns sync_time adaptive_timeout vote_requests snapshots _started"
     " _dirty _writes _sends _sends_after_sync _jobs _applies _reads _results _job",
     Follower: "raft election_deadline _timeout _redraw_at leader_commit _active_at _idle_reply"
@@ -209,7 +211,9 @@ def start_core(node_id: int, disk: DurableState, options: StepOptions) -> Raft:
     config = RaftConfig(
         node_id, GROUP, entries_max=options.entries_max, inflight_max=options.window
     )
-    return Raft(config, recovered, (), random.Random(node_id))
+    raft = Raft(config, recovered, (), random.Random(node_id))
+    raft.yielded_term = 1 << 60  # no term is later, so it never gives way
+    return raft
 
 
 def restore_core(node: NodeState, options: StepOptions) -> Raft:
