@@ -101,12 +101,14 @@ def test_rolling_upgrade_loses_no_write(installation, hosts, tmp_path):
 def test_follower_of_the_previous_release_gets_a_snapshot_once(installation, hosts, tmp_path):
     """Each election allows one more copy."""
     log = tmp_path / "host3.out"
-    for host in (1, 2):
-        serve(hosts, host, env=installation.environment(CURRENT))
-    follower = serve(hosts, 3)
+    # The previous release forms the store, since a new one takes the level of its first majority.
+    replicas = [serve(hosts, host) for host in (1, 2, 3)]
     operate(hosts, "put", "key", "value")
     await_equal_replicas(hosts)
-    hosts.stop(follower)
+    for replica in replicas:
+        hosts.stop(replica)
+    for host in (1, 2):
+        serve(hosts, host, env=installation.environment(CURRENT))
     fill(hosts)
     for number in range(2):  # the leader keeps its log up to the older of two snapshots
         operate(hosts, "put", "key", number)

@@ -138,7 +138,8 @@ class LevelNegotiation:
         replica, store = self._handler.replica, self._handler.store
         raft, is_leader = replica.raft, self._is_leader
         if is_leader:
-            self._led_term = raft.term
+            if self._led_term != raft.term:
+                self._led_term, self._rounds = raft.term, 0
             self._reserve(max(self._common_level(), store.format_level))
         level = replica.reserved_level
         # Keep asking members that have reserved a lower level than this release supports, since
@@ -178,9 +179,13 @@ class LevelNegotiation:
 
     def _can_do_without(self, missing: Collection[int]) -> bool:
         """Return whether the format level may rise without the `missing` members."""
-        if self._handler.store.format_level >= PREVIOUS_LEVEL:
+        replica = self._handler.replica
+        raft = replica.raft
+        # After a restart, the entry that raised the level may still wait to be applied.
+        knows_level = raft.log.term(replica.applied_index) == raft.term
+        if not knows_level or self._handler.store.format_level >= PREVIOUS_LEVEL:
             return not missing
-        return self._handler.replica.raft.membership.has_quorum(lambda one: one not in missing)
+        return raft.membership.has_quorum(lambda one: one not in missing)
 
     def _below(self, level: int) -> list[int]:
         """Return the other members that are not known to have reserved `level`."""

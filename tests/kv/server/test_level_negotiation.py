@@ -86,7 +86,9 @@ class Leader:
         roles = VOTER, VOTER, VOTER, JOINING
         members = [Member(one, str(one), role) for one, role in enumerate(roles, 1)]
         membership = Membership(1, Configuration(tuple(members)))
-        self.raft = SimpleNamespace(node_id=1, leader=1, term=1, membership=membership)
+        log = SimpleNamespace(term=[0, 0, 1].__getitem__)  # the second entry is of this term
+        self.raft = SimpleNamespace(node_id=1, leader=1, term=1, membership=membership, log=log)
+        self.applied_index = 2
         self.replica, self.store, self.reserved_level = self, KvStateMachine(), level
         self.store.format_level = level
         self.levels, self.sent = LevelNegotiation(self), []
@@ -126,6 +128,16 @@ def test_new_group_needs_only_a_majority_and_holds_writes_until_its_level_has_ri
     assert (leader.step_after()[0], leader.levels.holds_writes) == ([], True)
     leader.store.apply(encode_level(level))
     assert not leader.levels.holds_writes
+
+
+@pytest.mark.parametrize("level", [FIRST_LEVEL, PREVIOUS_LEVEL])
+def test_restarted_leader_applies_its_log_before_it_takes_the_group_for_new(level):
+    leader = Leader(level)
+    leader.store.format_level, leader.applied_index = FIRST_LEVEL, 0
+    assert leader.step_after((2, CURRENT_LEVEL, level)) == ([], asked(level, "234"))
+    leader.store.format_level, leader.applied_index = level, 2
+    leader.step_after()
+    assert leader.reserved_level == (CURRENT_LEVEL if level == FIRST_LEVEL else level)
 
 
 @pytest.mark.parametrize("kind", [WithEntries, WithChunk])
