@@ -94,7 +94,7 @@ SUITES = {
         replicated/test_service runtime/test_shared_clients
         cli/test_kv_reads project/test_process_leaks
         """,
-        "labs store-pages",
+        "labs redis store-pages",
         soak_slices=2,
     ),
     "packaging": Suite(
