@@ -34,7 +34,7 @@ from engine.replica.client_messages import (
 )
 from engine.rpc import RetryingCall
 from engine.runtime.blocking_client import CallRunner, Client, ClientOptions, as_endpoints
-from engine.sansio import SECOND, Link, Nanos
+from engine.sansio import SECOND, Link, Nanos, to_nanos
 from engine.wire.key_roles import READ_ONLY_KEY
 
 LEADER_RETRY_INTERVAL: Nanos = SECOND // 50
@@ -309,9 +309,9 @@ class AdminClient(Client):
         self._connected: set[str] = set()
         super().__init__(CallRunner(**options, role="admin"))
 
-    def status(self) -> Status:
-        """Return the status of the replica."""
-        status: Status = self._request(GetStatus(self._next_number()))
+    def status(self, seconds: float | None = None) -> Status:
+        """Return the status of the replica. `seconds` replaces the client's timeout."""
+        status: Status = self._request(GetStatus(self._next_number()), seconds)
         return status
 
     def read_applied(self, after: int, limit: int = 1000) -> AppliedEntries:
@@ -343,10 +343,10 @@ class AdminClient(Client):
         if answer.reason:
             raise RefusedError(f"{self.address} refused: {answer.reason}.")
 
-    def _request(self, request: AdminRequest) -> Any:
+    def _request(self, request: AdminRequest, seconds: float | None = None) -> Any:
         kind = ReadAppliedCall if type(request) is ReadApplied else AdminCall
-        call = kind(self.address, self._connected, request, self._runner.timeout_ns)
-        return self._runner.run(call)
+        timeout = self._runner.timeout_ns if seconds is None else to_nanos(seconds)
+        return self._runner.run(kind(self.address, self._connected, request, timeout))
 
 
 def leader_of(statuses: Mapping[str, Status]) -> str:

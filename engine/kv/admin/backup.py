@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from itertools import chain
 from math import inf
 from tempfile import mkdtemp
@@ -93,7 +94,17 @@ def save(
 ) -> messages.SnapshotTaken:
     """Write a backup of a running cluster to a file, with all writes that were acknowledged before
     this call. An existing file stays as it is unless the backup is complete. Raises EngineError."""
-    endpoints = endpoints.with_timeout(timeout)
+    kind = partial(StoreAdminClient, timeout=timeout)
+    with endpoints.with_timeout(timeout).connected(kind) as connected:
+        revision = _read_revision(connected, timeout)
+        with scratch_folder(file.name, file.folder) as scratch:
+            snapshot = fetch_snapshot(connected, draft := f"{scratch}/backup", revision, timeout)
+            file.publish(draft)
+    return snapshot
+
+
+def _read_revision(endpoints: ClusterEndpoints, timeout: float | None) -> int:
+    """Return the current revision of a store. Raises RefusedError for a group of a sharded one."""
     statuses = [endpoints.wait_for_leader()[1]] if endpoints.file else endpoints.statuses().values()
     if any("shards" in dict(status.figures) for status in statuses):
         raise RefusedError(
@@ -106,13 +117,8 @@ def save(
     if not clients:
         count = len(endpoints.replicas)
         raise ConnectionFailed(f"0 of {count} replicas reachable: nothing was done.")
-    options = endpoints.connection_options
-    with Store(clients, timeout=timeout, **options) as store:
-        revision = store.info().revision
-    with scratch_folder(file.name, file.folder) as scratch:
-        snapshot = fetch_snapshot(endpoints, draft := f"{scratch}/backup", revision, timeout)
-        file.publish(draft)
-    return snapshot
+    with Store(clients, timeout=timeout, **endpoints.connection_options) as store:
+        return store.info().revision
 
 
 @contextmanager
@@ -136,13 +142,14 @@ def fetch_snapshot(
 ) -> messages.SnapshotTaken:
     """Take a snapshot of a running cluster at this revision or a later one, and write it to a
     temporary file. Raises EngineError, or OSError for the file."""
-    options = endpoints.connection_options
     for _ in range(ATTEMPTS):
-        replica, _ = endpoints.wait_for_leader()
-        with StoreAdminClient(replica.admin, timeout=timeout, **options) as client:
+        with endpoints.connected(partial(StoreAdminClient, timeout=timeout)) as connected:
+            client = (connected.clients or {})[connected.wait_for_leader()[0].id]
+            assert isinstance(client, StoreAdminClient)
             snapshot = client.take_snapshot()
             if snapshot.revision >= revision and _download(client, snapshot, path):
                 return snapshot._replace(size=snapshot.size or os.path.getsize(path))
+        endpoints = endpoints._replace(clients=None)  # chunks of this attempt may still arrive
     raise EngineError(f"No snapshot could be read completely in {ATTEMPTS} attempts: try again.")
 
 

@@ -4,7 +4,8 @@ replicas' admin endpoints."""
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any
@@ -64,6 +65,21 @@ class ClusterEndpoints(Record):
     part: int | None = None
     """Number of the group, or `CONTROLLER`, if the replicas come from the cluster file of a sharded
     store; otherwise None."""
+    clients: Mapping[int, AdminClient] | None = None
+    """Client of each replica by `id`, in a copy from `connected`."""
+
+    @contextmanager
+    def connected(
+        self, kind: Callable[..., AdminClient] = AdminClient
+    ) -> Iterator[ClusterEndpoints]:
+        """Yield a copy that keeps a connection to each replica, unless this is one already. Opening
+        a connection takes six round trips, so on a long link it may need several requests."""
+        with ExitStack() as stack:
+            clients = self.clients or {
+                one.id: stack.enter_context(kind(one.admin, **self.connection_options))
+                for one in self.replicas
+            }
+            yield self._replace(clients=clients)
 
     def with_timeout(self, timeout: float | None) -> ClusterEndpoints:
         """Return a copy whose `wait_for_leader` waits up to `timeout`, even if no majority answers.
@@ -81,7 +97,8 @@ class ClusterEndpoints(Record):
         if self.folder:
             replicas = [replica for replica in self.replicas if isinstance(replica, ReplicaInfo)]
             return get_statuses(replicas, seconds)
-        answers = self.ask_all(partial(self._status, seconds=seconds))
+        with self.connected() as connected:
+            answers = self.ask_all(partial(connected._status, seconds=seconds))
         return {number: status for number, status in answers.items() if status is not None}
 
     def ask_all[Answer](self, ask: Callable[[AnyReplica], Answer]) -> dict[int, Answer]:
@@ -96,9 +113,9 @@ class ClusterEndpoints(Record):
     def _status(self, replica: AnyReplica, seconds: float) -> Status | None:
         if isinstance(replica, AdminEndpoint) and replica.is_unreachable:
             return None
+        assert self.clients is not None
         try:
-            with AdminClient(replica.admin, timeout=seconds, **self.connection_options) as client:
-                return client.status()
+            return self.clients[replica.id].status(seconds)
         except ConnectionFailed:
             return None
         except RefusedError as error:
@@ -127,6 +144,9 @@ class ClusterEndpoints(Record):
         """Return the leader and its status. If there is none yet, wait up to `seconds`, but only
         while a majority answers or is running on this machine. If `leader_timeout` is set, wait up
         to that long instead, even without a majority. Raises ConnectionFailed."""
+        if self.clients is None:
+            with self.connected() as connected:
+                return connected.wait_for_leader(seconds)
         deadline = Deadline(self.leader_timeout or seconds)
         patience = 1.0
         while True:

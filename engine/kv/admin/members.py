@@ -135,13 +135,14 @@ def transfer_leadership(
         return
     with AdminClient(leader.admin, **endpoints.connection_options) as client:
         client.transfer_leadership(target)
-    while True:
-        statuses = endpoints.statuses(1.0)
-        leader_id = current_leader(statuses)
-        now = statuses[leader_id].member if leader_id else 0
-        if now and now != before.member and target in (0, now):
-            return
-        deadline.wait(f"replica {number} is not the leader")
+    with endpoints.connected() as connected:
+        while True:
+            statuses = connected.statuses(1.0)
+            leader_id = current_leader(statuses)
+            now = statuses[leader_id].member if leader_id else 0
+            if now and now != before.member and target in (0, now):
+                return
+            deadline.wait(f"replica {number} is not the leader")
 
 
 def _member_id(endpoints: ClusterEndpoints, replica: AnyReplica) -> int:

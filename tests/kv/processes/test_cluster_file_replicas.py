@@ -49,8 +49,8 @@ class Cluster(Closeable):
     """An operator's folder, and replicas that run in copies of the hosts' folders. `close` compares
     them, and checks that none has failed by itself."""
 
-    def __init__(self, root: Path) -> None:
-        self.root, self.folder = root, str(root / "cluster")
+    def __init__(self, root: Path, *flags: str) -> None:
+        self.root, self.folder, self._flags = root, str(root / "cluster"), flags
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self._exits: list[tuple[int, str]] = []
 
@@ -73,7 +73,7 @@ class Cluster(Closeable):
         host = self.root / f"host{number}"
         flags = ("--dir", str(host), "--redis", "0", "--segment-bytes", "65536")
         with open(host / "log", "wb") as log:
-            command = [*PROGRAM, "kv", "serve", *flags]
+            command = [*PROGRAM, "kv", "serve", *flags, *self._flags]
             self.processes[number] = subprocess.Popen(command, stdout=log, stderr=log)
 
     def log(self, number: int) -> str:

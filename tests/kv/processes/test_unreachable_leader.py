@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import select
+import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from socketserver import ThreadingTCPServer
 from types import SimpleNamespace
 
 import pytest
@@ -26,6 +29,7 @@ from engine.kv.locks.fenced import FencedLock
 from engine.shards.deployments.store_folders import group_folder
 from engine.testing.chaos.proxy.client import Proxy
 from engine.testing.simulator.message_faults import MessageFaults
+from engine.waiting import pause
 
 pytestmark = pytest.mark.processes
 
@@ -114,25 +118,61 @@ def test_sharded_store(tmp_path: Path) -> None:
             use(store, "sharded")
 
 
-def test_forwarded_request_has_the_rights_of_its_own_key(tmp_path: Path) -> None:
-    with Hosts(tmp_path) as hosts:
+@pytest.fixture
+def hosts(tmp_path: Path) -> Iterator[Hosts]:
+    with Hosts(tmp_path, *FIXED_TIMING) as hosts:
         addresses = ",".join([free_address() for _ in range(3)])
         assert engine("kv", "init", hosts.folder, "--hosts", addresses).code == 0
         for number in (1, 2, 3):
             hosts.start_from_new_copy(number)
-        endpoints = resolve_cluster(hosts.folder)
+        yield hosts
 
-        def follower() -> int:
-            statuses = endpoints.statuses().items()
-            return next((at for at, one in statuses if one.leader not in (0, one.member)), 0)
 
-        reachable = eventually(follower, "a follower")
-        via = {one.client: f"ipc://{tmp_path}/nobody" for one in endpoints.replicas}
-        del via[endpoints.replicas[reachable - 1].client]
-        with Store(f"{hosts.folder}/client", via=via, timeout=WATCHDOG) as store:
-            use(store, "k")
-            with pytest.raises(RefusedError, match="has the role client"):
-                store.run(operations.configure({"leases": 1000}))
+def test_forwarded_request_has_the_rights_of_its_own_key(hosts: Hosts, tmp_path: Path) -> None:
+    endpoints = resolve_cluster(hosts.folder)
+
+    def follower() -> int:
+        statuses = endpoints.statuses().items()
+        return next((at for at, one in statuses if one.leader not in (0, one.member)), 0)
+
+    reachable = eventually(follower, "a follower")
+    via = {one.client: f"ipc://{tmp_path}/nobody" for one in endpoints.replicas}
+    del via[endpoints.replicas[reachable - 1].client]
+    with Store(f"{hosts.folder}/client", via=via, timeout=WATCHDOG) as store:
+        use(store, "k")
+        with pytest.raises(RefusedError, match="has the role client"):
+            store.run(operations.configure({"leases": 1000}))
+
+
+@contextmanager
+def far_away(address: str) -> Iterator[str]:
+    """Yield the address of a relay to `address`, whose round trip is at least 0.3 s. Unlike
+    `Proxy`, it passes encrypted connections."""
+
+    def relay(near: socket.socket, *_: object) -> None:
+        target = "localhost", int(address.rpartition(":")[2])
+        with suppress(OSError), socket.create_connection(target) as far:
+            while data := (source := select.select([near, far], [], [])[0][0]).recv(1 << 16):
+                pause(0.3 if source is far else 0)
+                (near if source is far else far).sendall(data)
+
+    with ThreadingTCPServer(("127.0.0.1", 0), relay) as server, ThreadPoolExecutor() as pool:
+        pool.submit(server.serve_forever, 0.01)
+        try:
+            yield f"tcp://127.0.0.1:{server.server_address[1]}"
+        finally:
+            server.shutdown()
+
+
+def test_operator_whose_connections_take_over_a_second_to_open(hosts: Hosts) -> None:
+    with Store(hosts.folder, timeout=WATCHDOG) as store:
+        revision = store.put("key", "value")
+    with ExitStack() as relays:
+        flags = []
+        for one in resolve_cluster(hosts.folder).replicas:
+            flags += "--via", f"{one.admin}={relays.enter_context(far_away(one.admin))}"
+        assert hosts.kv("backup", str(hosts.root / "backup"), *flags)["revision"] == revision
+        hosts.kv("member", "lead", *flags)
 
 
 def test_status_names_a_leader_that_only_the_operator_cannot_reach() -> None:
