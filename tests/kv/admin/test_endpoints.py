@@ -19,27 +19,24 @@ STATUS = Status(
 )  # fmt: skip
 
 
-class ScriptedCluster(ClusterEndpoints):
-    """Cluster whose replicas report scripted roles, one string for each call; the last one
-    repeats."""
+def scripted(*looks: str) -> ClusterEndpoints:
+    """Return a cluster whose replicas report scripted roles, one string for each call; the last one
+    repeats. Each character is the first letter of a role, or a dash for a replica that does not
+    answer."""
+    script, names = list(looks), {"l": "leader", "f": "follower", "c": "candidate"}
 
-    def statuses(self, seconds: float = 1.0) -> dict[int, Status]:
-        """Each character is the first letter of a role, or a dash for a replica that does not
-        answer."""
-        looks: list[str] = self.connection_options["looks"]
-        roles = looks.pop(0) if len(looks) > 1 else looks[0]
-        names = {"l": "leader", "f": "follower", "c": "candidate"}
-        return {
-            number: STATUS._replace(member=number, role=names[role], term=3 + number)
-            for number, role in enumerate(roles, 1)
-            if role != "-"
-        }
+    class ScriptedCluster(ClusterEndpoints):
+        def statuses(self, seconds: float = 1.0) -> dict[int, Status]:
+            roles = script.pop(0) if len(script) > 1 else script[0]
+            return {
+                number: STATUS._replace(member=number, role=names[role], term=3 + number)
+                for number, role in enumerate(roles, 1)
+                if role != "-"
+            }
 
-
-def scripted(*looks: str) -> ScriptedCluster:
     numbers = range(1, len(looks[0]) + 1)
     replicas = tuple([AdminEndpoint(number, f"tcp://h{number}:1") for number in numbers])
-    return ScriptedCluster(replicas, "", {"looks": list(looks)})
+    return ScriptedCluster(replicas, "", {})
 
 
 def test_leader_lookup_waits_for_election() -> None:
