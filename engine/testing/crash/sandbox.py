@@ -119,14 +119,16 @@ class RecordedRun(Record):
     printed: tuple[bytes, bytes]
     notes: Sequence[str] = ()
     hit: Hit | None = None
+    has_unseen_syncs: bool = False
+    """Whether the program used io_uring or Linux's AIO, whose syncs the recorder cannot see."""
 
     @classmethod
     def of(cls, message: Sequence[Any]) -> RecordedRun:
-        outcome, operations, printed, notes, hit = message
+        outcome, operations, printed, notes, hit, has_unseen_syncs = message
         operations = [FileOperation._make((*one[:-1], Source(*one[-1]))) for one in operations]
         if hit is not None:
             hit = Hit._make((*hit[:-1], Source(*hit[-1])))
-        return cls(CheckOutcome(*outcome), operations, printed, notes, hit)
+        return cls(CheckOutcome(*outcome), operations, printed, notes, hit, has_unseen_syncs)
 
 
 def descriptors_within(folder: str) -> dict[int, str]:
@@ -238,9 +240,8 @@ class Sandbox:
                     )
         if self._settings.check and stderr and not stdout:
             notes.append("the program printed only to stderr, which is not on the check's stdin")
-        if recorder.uses_async_io:
-            notes.append("the program uses io_uring or Linux's AIO, whose syncs are not seen")
-        return RecordedRun(outcome, operations, (stdout, stderr), notes)
+        printed = stdout, stderr
+        return RecordedRun(outcome, operations, printed, notes, None, recorder.uses_async_io)
 
     def rerun(
         self, timeout: float, injection: Sequence[Any], stable_names: Sequence[str]
