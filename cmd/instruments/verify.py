@@ -8,7 +8,7 @@ from __future__ import annotations
 import gc
 import re
 from argparse import Namespace
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
@@ -21,9 +21,8 @@ from engine_cmd.instruments.verdicts import run_check
 if TYPE_CHECKING:
     from engine.storage.result_file import ResultFile
     from engine.verify.history import Operation
+    from engine.verify.line_index import HistoryReader
     from engine.verify.linearizable import KeyResult, Model
-
-    HistoryReader = Callable[[Iterable[bytes], str], list[Operation]]
 
 EXAMPLES = """\
 examples:
@@ -114,18 +113,20 @@ def _verify(argv: list[str]) -> int:
 
 def _check_history(flags: Namespace) -> int:
     from engine.runtime.process_memory import within_available_memory
+    from engine.verify.line_index import LineIndex
     from engine.verify.linearizable import NOT_LINEARIZABLE, Limits, check, overall_verdict
 
     page = _page_file(flags) if flags.html else None
     model, read = _load_model(flags.model)
-    limits = Limits(None, CONFIGURATIONS_MAX, flags.timeout)
+    limits, lines = Limits(None, CONFIGURATIONS_MAX, flags.timeout), LineIndex()
     with within_available_memory():
-        operations = _read_operations(flags.history, read)
+        operations = _read_operations(flags.history, partial(lines.read, read) if page else read)
         results = check(operations, model, limits, explain=True)
     if page and overall_verdict(results) == NOT_LINEARIZABLE:
         from engine.verify.visualization import render_page
 
-        html = render_page(results, model, "stdin" if flags.history == "-" else flags.history)
+        name = "stdin" if flags.history == "-" else flags.history
+        html = render_page(results, model, name, lines=lines)
         page.write(html.encode(errors="backslashreplace"))
     return _print_result(flags, len(operations), results, _missing_evidence(operations, model))
 
@@ -237,7 +238,7 @@ def _print_result(
     html_path = (flags.html or None) if verdict == NOT_LINEARIZABLE else None
     illegal = [result for result in results if result.verdict == NOT_LINEARIZABLE]
     undecided = [result for result in results if result.verdict == UNDECIDED]
-    count = f"{operations} operations on {len(results)} keys"
+    count = f"{_counted(operations, 'operation')} on {_counted(len(results), 'key')}"
     names = {NOT_LINEARIZABLE: "violation", UNDECIDED: "undecided"}
     if flags.json:
         print_json(
@@ -268,6 +269,10 @@ def _print_result(
     else:
         print_lines(f"linearizable: {count}")
     return {NOT_LINEARIZABLE: VIOLATION_CODE, UNDECIDED: UNDECIDED_CODE}.get(verdict, 0)
+
+
+def _counted(number: int, noun: str) -> str:
+    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
 def _limit_reached(result: KeyResult, timeout: float | None) -> str:

@@ -10,6 +10,7 @@ used by one client at a time, would have answered. The modules:
 * `append_only`: checks keys that are only appended to, without a search.
 * `linearizable`: `check` returns a `KeyResult` for each key, within `Limits`. `overall_verdict` and
   `find_nonlinearizable_key` give a single answer. `Model` is the interface of your own models.
+* `line_index`: the line numbers and the failed operations of a history file, for the page.
 * `visualization`: `render_page` makes an HTML page that shows a violation.
 * `trace_checker`: `check_traces` checks Raft event traces against the safety rules.
 """

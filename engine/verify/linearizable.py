@@ -109,7 +109,8 @@ class KeyResult(Record):
     If a key is not linearizable and was checked with `explain`, `orders` has partial orders
     instead: for each operation, the longest legal one that contains it. They are sorted longest
     first, without duplicates. `longest` maps an operation's position to the index of its order, and
-    omits operations that are in no legal order.
+    omits operations that are in no legal order. If the search for these orders reached a limit,
+    there are none, and `bound` names the limit.
     """
 
     key: str
@@ -183,7 +184,8 @@ def check(
     for key, result in results.items():
         if explain and result.verdict == NOT_LINEARIZABLE:
             explained = attempt(key, limits.tries, True)
-            results[key] = explained if explained.verdict == NOT_LINEARIZABLE else result
+            is_done = explained.verdict == NOT_LINEARIZABLE
+            results[key] = explained if is_done else result._replace(bound=explained.bound)
     return list(results.values())
 
 

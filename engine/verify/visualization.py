@@ -14,6 +14,7 @@ from typing import Any
 from engine.kernels.histories import NO_ARGUMENT
 from engine.record import Record
 from engine.verify.history import Operation, operation_args
+from engine.verify.line_index import LineIndex
 from engine.verify.linearizable import NOT_LINEARIZABLE, KeyResult, Model, blocked_operations
 
 VALUE_CHARS_MAX = 60
@@ -50,15 +51,21 @@ def render_page(
     model: Model,
     name: str,
     circumstances: Circumstances = NO_CIRCUMSTANCES,
+    lines: LineIndex | None = None,
 ) -> str:
     """Return an HTML page that shows the keys in `results` that are not linearizable. `name` is the
-    name of the history, for the title."""
+    name of the history, for the title. `lines` must have the same operation objects as
+    `results`."""
     import html
 
     from engine.static_files import fill, read_static
 
     violations = [result for result in results if result.verdict == NOT_LINEARIZABLE]
-    data = json.dumps([key_data(one, model, circumstances) for one in violations])
+    lines = lines or LineIndex()
+    numbers = lines.numbers({result.key for result in violations})
+    data = json.dumps(
+        [_key_data(one, model, circumstances, numbers, lines.failed(one.key)) for one in violations]
+    )
     for character in "<>&":  # no text may end the script element
         data = data.replace(character, f"\\u{ord(character):04x}")
     summary = "".join(f"<p>{html.escape(summarize(result))}</p>\n" for result in violations)
@@ -75,6 +82,10 @@ def summarize(result: KeyResult) -> str:
 def describe_violation(result: KeyResult) -> str:
     """Describe the violation: the operations that cannot follow the longest legal order."""
     beginning = f"no order of its {len(result.operations)} operations explains them"
+    if len(result.operations) == 1:
+        beginning = "its only operation has a wrong result"
+    if result.bound:
+        return f"{beginning}; the search for the longest legal order ran out of {result.bound}."
     order = result.orders[0] if result.orders else ()
     blocked = [result.operations[index] for index in blocked_operations(result.operations, order)]
     after = f"; after the longest legal one, of {len(order)}, " if order else "; at the beginning "
@@ -88,13 +99,17 @@ def describe_violation(result: KeyResult) -> str:
 
 def format_operation(operation: Operation) -> str:
     """Format an operation: `write "a"`, `read → "a"`, `cas "a" "b" → false`."""
-    arguments = [] if operation.argument in NO_ARGUMENT else operation_args(operation)
-    request = " ".join([operation.kind, *(format_value(value) for value in arguments)])
+    request = _format_request(operation)
     if not operation.completed:
         return f"{request} → ?"
-    if operation.result is None and arguments:
+    if operation.result is None and operation.argument not in NO_ARGUMENT:
         return request
     return f"{request} → {format_value(operation.result)}"
+
+
+def _format_request(operation: Operation) -> str:
+    arguments = [] if operation.argument in NO_ARGUMENT else operation_args(operation)
+    return " ".join([operation.kind, *(format_value(value) for value in arguments)])
 
 
 def format_value(value: Any) -> str:
@@ -111,12 +126,20 @@ def format_value(value: Any) -> str:
     return f"{text[: VALUE_CHARS_MAX // 2]}…{text[-VALUE_CHARS_MAX // 2 :]} ({len(text)} letters)"
 
 
-def key_data(
-    result: KeyResult, model: Model, circumstances: Circumstances = NO_CIRCUMSTANCES
+def _key_data(
+    result: KeyResult,
+    model: Model,
+    circumstances: Circumstances,
+    numbers: Mapping[int, int],
+    failed: Mapping[int, Operation],
 ) -> dict[str, Any]:
     """Return the data from which the HTML page draws the history of one key. For the drawing, each
-    time is replaced by its position in the sorted list of all times."""
-    operations = result.operations
+    time is replaced by its position in the sorted list of all times.
+
+    `numbers` and `failed` come from a `LineIndex`. The boxes of failed operations are the last.
+    """
+    operations = (*result.operations, *failed.values())
+    lines = [*(numbers.get(id(one)) for one in result.operations), *failed]
     times = sorted(
         {operation.called for operation in operations}
         | {operation.returned for operation in operations if operation.returned is not None}
@@ -129,23 +152,18 @@ def key_data(
     boxes = [
         {
             "row": rows[index],
-            "client": str(operation.client),
-            "label": format_operation(operation),
-            "from": ranks[operation.called],
-            "to": len(times) if operation.returned is None else ranks[operation.returned],
-            "unknown": not operation.completed,
-            "time": _format_times(operation, start),
+            "client": str(one.client),
+            "line": line,
+            "label": f"{_format_request(one)} failed" if line in failed else format_operation(one),
+            "from": ranks[one.called],
+            "to": len(times) if one.returned is None else ranks[one.returned],
+            "unknown": not one.completed,
+            "failed": line in failed,
+            "time": _format_times(one, start),
         }
-        for index, operation in enumerate(operations)
+        for index, (one, line) in enumerate(zip(operations, lines, strict=True))
     ]
-    orders = [
-        {
-            "operations": list(order),
-            "states": _states(operations, order, model),
-            "blocked": blocked_operations(operations, order),
-        }
-        for order in result.orders or ((),)
-    ]
+    orders = [_order_data(result, order, model) for order in result.orders or ((),)]
     return {
         "key": format_value(result.key),
         "sentence": describe_violation(result),
@@ -167,8 +185,37 @@ def key_data(
         "boxes": boxes,
         "orders": orders,
         "longest": {str(index): order_index for index, order_index in result.longest.items()},
-        "initial": format_value(model.initial),
+        "causes": _failed_causes(result, failed, model),
     }
+
+
+def _order_data(result: KeyResult, order: Sequence[int], model: Model) -> dict[str, Any]:
+    """Return a legal order, the states before, between and after its operations, and the operations
+    that cannot follow it."""
+    return {
+        "operations": list(order),
+        "states": [format_value(state) for state in _states(result.operations, order, model)],
+        "blocked": [] if result.bound else blocked_operations(result.operations, order),
+    }
+
+
+def _failed_causes(
+    result: KeyResult, failed: Mapping[int, Operation], model: Model
+) -> dict[int, int]:
+    """Return the line of a failed operation whose effect would let an operation follow the longest
+    legal order, by the position of the latter."""
+    if result.bound:
+        return {}
+    operations, order = result.operations, result.orders[0] if result.orders else ()
+    state, blocked = _states(operations, order, model)[-1], blocked_operations(operations, order)
+    causes = {}
+    for line, one in failed.items():
+        _, after = model.step(state, one._replace(returned=None))
+        for index in blocked:
+            is_in_time = one.called <= (operations[index].returned or 0)
+            if is_in_time and model.step(after, operations[index])[0]:
+                causes[index] = line
+    return causes
 
 
 def _rows(operations: Sequence[Operation]) -> tuple[list[int], list[str]]:
@@ -200,18 +247,25 @@ def _rows(operations: Sequence[Operation]) -> tuple[list[int], list[str]]:
 
 
 def _format_times(operation: Operation, start: int) -> str:
-    called_at = f"{(operation.called - start) / 1e6:,.3f} ms"
+    called = f"Called {_format_nanos(operation.called - start)} after the key's first call"
+    if operation.called == start:
+        called = "The key's first call"
     if operation.returned is None:
-        return f"called at {called_at}, outcome unknown"
-    duration = (operation.returned - operation.called) / 1e6
-    return f"called at {called_at}, returned after {duration:,.3f} ms"
+        return f"{called}; its outcome is unknown."
+    return f"{called}; it took {_format_nanos(operation.returned - operation.called)}."
 
 
-def _states(operations: Sequence[Operation], order: Iterable[int], model: Model) -> list[str]:
-    """Return the state after each operation of an order."""
-    state: Any = model.initial
-    states = []
+def _format_nanos(nanos: int) -> str:
+    """Return a duration in the largest unit that fits: `15 ns`, `2.5 µs`, `12.000341 s`."""
+    for unit, size, digits in (("s", 10**9, 6), ("ms", 10**6, 3), ("µs", 10**3, 3)):
+        if nanos >= size:
+            return f"{nanos / size:,.{digits}f}".rstrip("0").rstrip(".") + f" {unit}"
+    return f"{nanos} ns"
+
+
+def _states(operations: Sequence[Operation], order: Iterable[int], model: Model) -> list[Any]:
+    """Return the initial state, and the state after each operation of an order."""
+    states = [model.initial]
     for index in order:
-        _, state = model.step(state, operations[index])
-        states.append(format_value(state))
+        states.append(model.step(states[-1], operations[index])[1])
     return states

@@ -140,7 +140,7 @@ def test_history_without_revisions_is_searched(tmp_path):
         ("add", [10], 3, None, None),
         ("get", [], 10, 11, 13.5),
     )
-    assert ran == (0, "linearizable: 5 operations on 1 keys\n", "")
+    assert ran == (0, "linearizable: 5 operations on 1 key\n", "")
 
 
 def test_stale_query_is_found_whatever_its_revision_claims(tmp_path):

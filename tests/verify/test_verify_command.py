@@ -33,7 +33,7 @@ def test_linearizable_history_exits_with_0(tmp_path: Path, call) -> None:
     out = tmp_path / "wrong.html"
     flags = ("--model", "register", "--html", str(out))
     code, output, _ = call(saved(tmp_path, GOOD), *flags)
-    assert (code, output) == (0, "linearizable: 2 operations on 1 keys\n")
+    assert (code, output) == (0, "linearizable: 2 operations on 1 key\n")
     assert not out.exists(), "there is nothing to draw"
 
 
@@ -43,7 +43,7 @@ def test_violation_exits_with_1_and_is_drawn(tmp_path: Path, call) -> None:
     code, output, _ = call(saved(tmp_path, BAD), *flags)
     assert code == 1
     assert output.startswith("not linearizable: 3 operations on 2 keys, 1 of the keys wrong\n")
-    assert '"y": no order of its 1 operations' in output
+    assert '"y": its only operation has a wrong result' in output
     assert output.endswith(f"visualization written to {out}\n")
     assert "<svg" not in out.read_text()
     assert "Not linearizable" in out.read_text()

@@ -5,21 +5,24 @@ from __future__ import annotations
 import itertools
 import json
 import random
+from functools import partial
 from html.parser import HTMLParser
 from typing import Any
 
 import pytest
 from verify.oracles import corrupted, random_history
 
-from engine.verify.history import Operation
+from engine.verify.history import Operation, history_lines, read_history
+from engine.verify.line_index import LineIndex
 from engine.verify.linearizable import (
     LINEARIZABLE,
     NOT_LINEARIZABLE,
     KeyResult,
+    Limits,
     blocked_operations,
     check,
 )
-from engine.verify.models import MODELS
+from engine.verify.models import MODELS, Register
 from engine.verify.visualization import format_operation, format_value, render_page
 
 HTML_INJECTION = "</script><script>alert(1)</script><b>&amp;'\"\u2028@@DATA@@"
@@ -83,7 +86,7 @@ def test_page_has_every_operation_and_order(name: str) -> None:
         for order, drawn in zip(judged.orders, key["orders"], strict=False):
             assert tuple(drawn["operations"]) == order
             assert drawn["blocked"] == blocked_operations(judged.operations, order)
-            assert len(drawn["states"]) == len(order)
+            assert len(drawn["states"]) == len(order) + 1
         assert key["longest"] == {str(i): at for i, at in judged.longest.items()}
         for box, o in zip(key["boxes"], judged.operations, strict=True):
             assert 0 <= box["from"] <= box["to"] < key["ranks"]
@@ -136,8 +139,71 @@ def test_linearizable_keys_are_not_drawn() -> None:
     assert [one.verdict for one in judged] == [LINEARIZABLE, NOT_LINEARIZABLE]
     (key,) = Page(render_page(judged, MODELS["register"], "h")).keys
     assert key["key"] == '"wrong"'
-    assert key["orders"] == [{"operations": [], "states": [], "blocked": [0]}]
+    assert key["orders"] == [{"operations": [], "states": ["nothing"], "blocked": [0]}]
     assert key["sentence"].endswith('at the beginning this cannot come: client 1 read → "x".')
+
+
+@pytest.mark.parametrize("name", MODELS)
+def test_red_operations_are_illegal_in_the_state_that_is_shown(name: str) -> None:
+    model = MODELS[name]
+    for seed in range(200):
+        judged = illegal_result(name, seed)
+        (key,) = Page(render_page([judged], model, "h")).keys
+        for order in key["orders"]:
+            state = model.initial
+            for index in order["operations"]:
+                is_legal, state = model.step(state, judged.operations[index])
+                assert is_legal
+            assert order["states"][-1] == format_value(state)
+            assert order["blocked"]
+            assert not any(model.step(state, judged.operations[at])[0] for at in order["blocked"])
+
+
+def test_violation_whose_orders_are_unknown_blames_no_operation() -> None:
+    operations = [Operation(1, "write", "x", "a", 0, 1), Operation(1, "read", "x", (), 2, 3, "b")]
+
+    class Decided(Register):
+        def decide(self, operations: list[Operation]) -> tuple[str, list[int]]:
+            return NOT_LINEARIZABLE, []
+
+    judged = check(operations, Decided(), Limits(tries=1), explain=True)
+    (key,) = Page(render_page(judged, Decided(), "h")).keys
+    assert key["orders"][0]["blocked"] == []
+    assert key["sentence"].endswith("the search for the longest legal order ran out of tries.")
+
+
+def test_lines_are_counted_across_empty_failed_and_equal_ones() -> None:
+    read = Operation(1, "read", "x", (), 5, 6, "fail")
+    others = Operation(2, "write", "x", "fail", 0), Operation(2, "write", "y", "a", 0, 1)
+    wrong, write, other = history_lines([read, *others])
+    failed = write.replace('"unknown"', '"f\\u0061il"')
+    late = failed.replace('"call": 0', '"call": 7')
+    source = [
+        "\N{BYTE ORDER MARK}\n",
+        other,
+        failed.replace("write", "?"),
+        wrong,
+        failed,
+        wrong,
+        late,
+    ]
+    lines, model = LineIndex(), MODELS["register"]
+    reader = partial(read_history, validate=model.validator())
+    judged = check(lines.read(reader, map(str.encode, source), "h"), model, explain=True)
+    (key,) = Page(render_page(judged, model, "h", lines=lines)).keys
+    boxes = [(box["line"], box["failed"]) for box in key["boxes"]]
+    assert boxes == [(4, False), (6, False), (5, True), (7, True)]
+    assert key["causes"] == {"0": 5, "1": 5}
+
+
+@pytest.mark.parametrize(
+    ("nanos", "text"),
+    [(15, "15 ns"), (2500, "2.5 µs"), (10**8, "100 ms"), (12_000_341_000, "12.000341 s")],
+)
+def test_times_have_a_unit_that_fits(nanos: int, text: str) -> None:
+    judged = check([Operation(1, "read", "x", (), 7, 7 + nanos, "a")], Register(), explain=True)
+    (key,) = Page(render_page(judged, Register(), "h")).keys
+    assert key["boxes"][0]["time"].endswith(f"it took {text}.")
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,7 @@
 /* Inserts all texts as text nodes, so the content of a history can never run as code. */
 "use strict";
-const STEP = 62, ROW = 50, BOX = 28, TOP = 16, LETTER = 7.3, LABEL_MAX = 24;
+const STEP = 62, ROW = 54, BOX = 28, TOP = 16, LETTER = 7.3, LABEL_MAX = 24;
 const SHAPES = ["svg", "g", "rect", "text", "line", "polyline", "circle", "title"];
-const tip = document.getElementById("tip");
 
 function make(name, attributes, parent, text) {
   const made = SHAPES.includes(name) ? document.createElementNS("http://www.w3.org/2000/svg", name)
@@ -29,6 +28,10 @@ function positions(key) {
 
 function endOf(box) { return Math.max(box.to, box.from + 1); }
 
+function titleOf(box) {
+  return (box.line ? `Line ${box.line}, client ` : "Client ") + `${box.client}: ${box.label}`;
+}
+
 class KeyView {
   constructor(key, number) {
     this.key = key;
@@ -45,13 +48,14 @@ class KeyView {
     const timeline = make("div", { class: "timeline" }, this.section);
     const height = TOP + (key.nodes.length + key.rows.length) * ROW + 10;
     this.names = make("svg", { width: left, height }, timeline);
-    this.svg = make("svg", { width: this.xs.at(-1), height, role: "img",
+    this.svg = make("svg", { width: this.xs.at(-1), height, role: "group",
       "aria-label": key.sentence }, make("div", { class: "scroll" }, timeline));
     key.nodes.forEach((node, index) => this.row(node, index - key.nodes.length, "node"));
     key.rows.forEach((row, index) => row && this.row("client " + row, index, "client"));
     key.faults.forEach(fault => this.fault(fault, height));
     this.boxes = key.boxes.map((box, index) => this.box(box, index));
     this.over = make("g", {}, this.svg);
+    this.details = make("div", { class: "details", "aria-live": "polite" }, this.section);
     this.choose(null, false);
   }
   x(rank) { return this.xs[rank]; }
@@ -73,7 +77,7 @@ class KeyView {
   }
   box(box, index) {
     const group = make("g", { class: "op", tabindex: 0, role: "button",
-      "aria-label": "client " + box.client + " " + box.label }, this.svg);
+      "aria-label": titleOf(box) }, this.svg);
     const width = this.x(endOf(box)) - this.x(box.from) - 6;
     make("rect", { x: this.x(box.from) + 3, y: this.y(box.row) - BOX / 2, width, height: BOX,
       rx: 5 }, group);
@@ -86,21 +90,24 @@ class KeyView {
         this.choose(index, false);
       }
     });
-    group.addEventListener("pointermove", event => this.showTip(event, index));
-    group.addEventListener("pointerleave", () => { tip.style.display = "none"; });
     return group;
   }
+  /* Shows the longest order with this operation. For null, or an operation without an order, shows
+     the longest of all. */
   choose(index, scroll) {
-    const which = index === null ? 0 : this.key.longest[index];
-    this.order = which === undefined ? { operations: [], states: [], blocked: [index] }
-                                     : this.key.orders[which];
+    this.order = this.key.orders[this.key.longest[index] ?? 0];
+    index ??= this.order.blocked[0];
     const inside = new Set(this.order.operations), bad = new Set(this.order.blocked);
     this.boxes.forEach((group, at) => {
-      const unknown = this.key.boxes[at].unknown ? " unknown" : "";
+      const box = this.key.boxes[at];
+      const outcome = box.failed ? " failed" : box.unknown ? " unknown" : "";
       const role = bad.has(at) ? " bad" : inside.has(at) ? " in" : "";
-      group.setAttribute("class", "op" + unknown + role + (at === index ? " chosen" : ""));
+      group.setAttribute("class", "op" + outcome + role + (at === index ? " chosen" : ""));
     });
     this.draw();
+    const lines = index === undefined ? []
+      : [titleOf(this.key.boxes[index]), this.explain(index), this.key.boxes[index].time];
+    this.details.replaceChildren(...lines.map(line => make("div", {}, null, line)));
     if (scroll && this.order.blocked.length) {
       const first = this.boxes[this.order.blocked[0]];
       first.scrollIntoView({ block: "center", inline: "center" });
@@ -134,30 +141,31 @@ class KeyView {
       const box = this.key.boxes[index];
       if (last) make("line", { class: "path bad", x1: last.x, y1: last.y,
         x2: this.x(box.from) + 3, y2: this.y(box.row) - BOX / 2 }, this.over);
+      make("text", { class: "state", x: this.x(endOf(box)) - 3, y: this.y(box.row) + BOX / 2 + 13,
+        "text-anchor": "end" }, this.over, cut("state: " + this.order.states.at(-1), LABEL_MAX));
     }
     points.forEach((point, turn) => {
       make("circle", { class: "dot", cx: point.x, cy: point.y, r: 8.5 }, this.over);
       make("text", { class: "number", x: point.x, y: point.y + 3.5 }, this.over, turn + 1);
     });
   }
-  showTip(event, index) {
-    const box = this.key.boxes[index], turn = this.order.operations.indexOf(index);
-    const lines = ["client " + box.client + ": " + box.label, box.time];
-    const before = at => at === 0 ? this.key.initial : this.order.states[at - 1];
+  explain(index) {
+    const { operations, states, blocked } = this.order, turn = operations.indexOf(index);
+    if (this.key.boxes[index].failed)
+      return "It is recorded as failed, so it must have had no effect.";
     if (turn >= 0) {
-      lines.push("number " + (turn + 1) + ": from " + before(turn) + " to "
-        + this.order.states[turn]);
-    } else if (this.order.blocked.includes(index)) {
-      lines.push("cannot come next: the state is " + before(this.order.operations.length));
-    } else {
-      lines.push("not in this order");
+      const [before, after] = states.slice(turn);
+      return `Number ${turn + 1} of this order: the state `
+        + (before === after ? `is ${before}.` : `changes from ${before} to ${after}.`);
     }
-    tip.replaceChildren(...lines.map(line => make("div", {}, null, line)));
-    tip.style.display = "block";
-    const room = tip.getBoundingClientRect();
-    tip.style.left = Math.max(4, Math.min(event.clientX + 14, innerWidth - room.width - 8)) + "px";
-    tip.style.top = (event.clientY + 18 + room.height > innerHeight
-      ? Math.max(4, event.clientY - room.height - 10) : event.clientY + 18) + "px";
+    if (!blocked.length) return "The search found no order within its limits.";
+    if (this.key.boxes[index].unknown) return "Left out: it may never have taken effect.";
+    if (!blocked.includes(index))
+      return "Not checked: this order ends before it, so its result may be right.";
+    const cause = this.key.causes[index];
+    const when = operations.length ? "after number " + operations.length : "at the beginning";
+    return `It cannot come next: ${when}, the state is ${states.at(-1)}.`
+      + (cause ? ` It could if line ${cause}, which is recorded as failed, had taken effect.` : "");
   }
 }
 

@@ -4,24 +4,83 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 from code_rules import ROOT
 from support import engine
-from web.browser.chrome import browser
+from web.browser.chrome import Tab, browser
 
 pytestmark = pytest.mark.processes
 
 
-def test_first_error_is_shown_with_its_whole_label_and_its_client(tmp_path: Path) -> None:
-    calls = [("write", [f"v{number}"], None) for number in range(30)] + [("read", [], "v0")]
-    with open(tmp_path / "h.jsonl", "w") as file:
-        for time, (op, args, result) in enumerate(calls):
+def write_page(folder: Path, calls: Sequence[tuple[str, list[str], str | None, str]]) -> None:
+    """Write h.html for one client's calls: kind, arguments, result and outcome."""
+    with open(folder / "h.jsonl", "w") as file:
+        for time, (op, args, result, outcome) in enumerate(calls):
             row = {"client": 1, "op": op, "key": "x", "args": args, "result": result}
-            row |= {"call": 2 * time, "return": 2 * time + 1, "outcome": "ok"}
+            row |= {"call": 20 * time, "return": 20 * time + 15, "outcome": outcome}
             print(json.dumps(row), file=file)
-    assert engine("verify", "h.jsonl", "--model=register", "--html=h.html", cwd=tmp_path).code == 1
+    assert engine("verify", "h.jsonl", "--model=register", "--html=h.html", cwd=folder).code == 1
+
+
+def click(tab: Tab, line: int) -> str:
+    """Click the box of a line of the history with the mouse, and return its description."""
+    box = tab.run(
+        f"document.querySelector('[aria-label^=\"Line {line},\"]').getBoundingClientRect().toJSON()"
+    )
+    point = {"x": box["x"] + box["width"] / 2, "y": box["y"] + box["height"] / 2}
+    for kind in ("mousePressed", "mouseReleased"):
+        tab.call("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **point)
+    return tab.text(".details")
+
+
+def texts(tab: Tab, selector: str) -> list[str]:
+    return list(tab.run(f"[...document.querySelectorAll('{selector}')].map(a => a.textContent)"))
+
+
+def test_click_keeps_the_order_and_the_state_of_a_stale_read(tmp_path: Path) -> None:
+    writes = [("write", [value], None, "ok") for value in "ab"]
+    write_page(tmp_path, [*writes, *[("read", [], value, "ok") for value in "ab"]])
+    with browser(tmp_path / "browser") as chrome:
+        tab = chrome.tab()
+        tab.size(1280, 800)
+        tab.open((tmp_path / "h.html").as_uri())
+        at_first = tab.text(".details")
+        assert at_first.splitlines() == [
+            'Line 3, client 1: read → "a"',
+            'It cannot come next: after number 2, the state is "b".',
+            "Called 40 ns after the key's first call; it took 15 ns.",
+        ]
+        for line, words in ((4, "Not checked"), (3, at_first), (2, 'changes from "a" to "b"')):
+            assert words in click(tab, line)
+            assert texts(tab, ".op.bad") == ['read → "a"']
+            assert texts(tab, ".number") == ["1", "2"]
+            assert texts(tab, ".state") == ['state: "b"']
+        tab.run("document.querySelector('.op').focus()")
+        tab.press("Enter")
+        assert tab.text(".details").startswith('Line 1, client 1: write "a"')
+        assert tab.errors == []
+
+
+def test_failed_write_whose_value_was_read_is_drawn_and_named(tmp_path: Path) -> None:
+    writes = [("write", ["a"], None, "ok"), *[("write", [value], None, "fail") for value in "bc"]]
+    write_page(tmp_path, [*writes, ("read", [], "b", "ok")])
+    with browser(tmp_path / "browser") as chrome:
+        tab = chrome.tab()
+        tab.size(1280, 800)
+        tab.open((tmp_path / "h.html").as_uri())
+        assert texts(tab, ".op.failed") == ['write "b" failed', 'write "c" failed']
+        assert "It could if line 2, which is recorded as failed" in tab.text(".details")
+        assert "must have had no effect" in click(tab, 2)
+        assert texts(tab, ".op.bad") == ['read → "b"']
+        assert tab.errors == []
+
+
+def test_first_error_is_shown_with_its_whole_label_and_its_client(tmp_path: Path) -> None:
+    writes = [("write", [f"v{number}"], None, "ok") for number in range(30)]
+    write_page(tmp_path, [*writes, ("read", [], "v0", "ok")])
     with browser(tmp_path / "browser") as chrome:
         tab = chrome.tab()
         tab.size(800, 600)
