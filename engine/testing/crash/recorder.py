@@ -14,6 +14,7 @@ from collections import Counter
 
 from engine.testing.chaos.power_loss.journal import CUT, LINK, MKDIR, RENAME, RMDIR, SYNC, WRITE
 from engine.testing.chaos.power_loss.sectors import PAGE_BYTES
+from engine.testing.crash.async_io import AsyncRequests
 from engine.testing.crash.consumed_files import ConsumedFiles
 from engine.testing.crash.contents import Contents
 from engine.testing.crash.folders import attributes_of, contents_of, inode_of, is_within, read_tree
@@ -60,7 +61,7 @@ class Recorder(MountBorder):
     operations on other files. The recording is then good only for simulating a crash at its end.
     """
 
-    verbs = frozenset(call.verb for call in CALLS.values()) - {"look", "own"}
+    verbs = frozenset(call.verb for call in CALLS.values()) - {"ipc", "look", "own"}
 
     def __init__(
         self,
@@ -77,6 +78,9 @@ class Recorder(MountBorder):
         self.operations: list[FileOperation] = []
         self.written_outside: set[str] = set()
         self.uses_async_io = False
+        """True once the program may have changed or synced a file through io_uring or Linux's AIO,
+        which is not recorded."""
+        self._async_requests = AsyncRequests()
         self._nodes = {inode_of(os.lstat(f"{folder}/{path}")): node for path, node in tree.walk()}
         self._inodes = {node: inode for inode, node in self._nodes.items()}
         self._links = Counter(node for _, node in tree.walk())
@@ -127,8 +131,9 @@ class Recorder(MountBorder):
         return stats is not None and not stat.S_ISREG(stats.st_mode)
 
     def observe(self, call: StoppedCall) -> Observation:
+        if call.verb == "async" and not self.uses_async_io:
+            self.uses_async_io = self._async_requests.may_change_files(call)
         if call.verb in ("signal", "async"):
-            self.uses_async_io |= call.verb == "async"
             return
         if call.verb == "protect":
             self._watch_unprotected(call)

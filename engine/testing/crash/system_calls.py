@@ -67,8 +67,12 @@ chown             92   -  chown     path
 fchown            93  55  chown     fd
 fchownat         260  54  chown     fd path
 utimensat        280  88  touch     fd path
-io_uring_setup   425 425  async
-io_submit        209   2  async
+io_uring_setup   425 425  async     _ parameters
+io_uring_enter   426 426  async     fd count _ flags
+io_submit        209   2  async     _ count requests
+shmget            29 194  ipc
+semget            64 190  ipc
+msgget            68 186  ipc
 rt_sigreturn      15 139  signal
 stat               4   -  look      path
 lstat              6   -  look      path
@@ -82,6 +86,8 @@ readlinkat       267  78  look      fd path
 execve            59 221  look      path
 tkill            200 130  own
 seccomp          317 277  own
+pidfd_open       434 434  own
+pidfd_getfd      438 438  own
 """
 """One system call per line: its name, its numbers on x86-64 and arm64, its verb (the kind of
 operation), and the names of its arguments. `_` is an unused argument, and `*` marks a pointer to a
@@ -111,11 +117,13 @@ PR_SET_NO_NEW_PRIVS, SET_MODE_FILTER, FLAG_SPEC_ALLOW = 38, 1, 4
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def call_libc(name: str, *arguments: object) -> None:
+def call_libc(name: str, *arguments: object) -> int:
     """Call a function of the C library, with numbers as `long`. Raises OSError."""
     words = [ctypes.c_long(one) if isinstance(one, int) else one for one in arguments]
-    if getattr(_libc, name)(*words) == -1:
+    result: int = getattr(_libc, name)(*words)
+    if result == -1:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
 
 
 def _decision(call: SystemCall, with_reads: bool) -> list[tuple[int, int, int, int]]:
@@ -138,6 +146,8 @@ def _decision(call: SystemCall, with_reads: bool) -> list[tuple[int, int, int, i
         return [load("protection"), (HAS_BITS, 0, 1, PROT_WRITE), STOP, ALLOW]
     if call.name == "write":
         return [load("fd"), (EQUALS, 1, 0, STACK_FD), STOP, ALLOW]
+    if call.name == "io_uring_enter":
+        return [load("count"), (EQUALS, 1, 0, 0), STOP, ALLOW]
     if call.name == "ioctl":
         whole, part = CLONE_REQUESTS
         return [load("request"), (EQUALS, 1, 0, whole), (EQUALS, 0, 1, part), STOP, ALLOW]
