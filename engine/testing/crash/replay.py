@@ -3,6 +3,7 @@ loss."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
@@ -46,6 +47,8 @@ class Replay:
         self.unsynced_data: dict[int, list[FileChange]] = {}
         self.unsynced_names: list[int] = []
         """The numbers of the operations whose changes of names are not durable."""
+        self.torn_nodes: set[int] = set()
+        """The files of which the state that was built last has only a part of some write."""
         self._model = Durability()
         self._old_data: dict[FileChange, Contents] = {}
         self._bindings: dict[int, Sequence[Binding]] = {}
@@ -122,7 +125,7 @@ class Replay:
         The last `lost_names` unsynced changes of names are undone. `plan_of(node)` says which
         unsynced data a file loses. By default nothing is lost, as after a kill.
         """
-        tree, older = self.tree, dict[int, dict[str, int]]()
+        tree, older, self.torn_nodes = self.tree, dict[int, dict[str, int]](), set()
         for number in self.unsynced_names[: -lost_names - 1 : -1]:
             for folder, name, old, _ in self._bindings[number]:
                 if folder not in older:
@@ -151,12 +154,27 @@ class Replay:
         return self.state(lost_names, lambda node: LossPlan(0, Random(seed + node)))
 
     def after_loss(self, node: int, plan: LossPlan) -> Contents:
-        data = self.tree.contents[node].copy()
+        data, undone = self.tree.contents[node].copy(), Counter[FileChange]()
 
         def undo(change: FileChange, start: int, end: int) -> None:
             old = self._old_data.get(change, NO_CONTENTS)
+            undone[change] += end - start
             data.clear(start, end)
             data.write(old[start - change.offset : end - change.offset], start)
 
         data.resize(restore(undo, len(data), self.unsynced_data[node], plan, RestoreTotals()))
+        if _has_torn_write(undone, len(data)):
+            self.torn_nodes.add(node)
         return data
+
+
+def _has_torn_write(undone: Counter[FileChange], size: int) -> bool:
+    """Return whether a write that was undone has left a trace in a file of this size: some of its
+    bytes, or the size. `undone` has the undone bytes of each change, from the newest on."""
+    for change, count in reversed(undone.items()):
+        if change.truncates:  # the later writes are lost with it
+            break
+        end = min(size, change.offset + change.length)
+        if count < end - change.offset or end > change.old_size:
+            return True
+    return False

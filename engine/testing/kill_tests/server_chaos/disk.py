@@ -4,16 +4,19 @@ power loss in its data folder."""
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from random import Random
-from typing import Any
+from time import monotonic
 
+from engine.errors import EngineError
 from engine.testing.chaos.power_loss.sectors import FileChange, LossPlan
 from engine.testing.crash.folders import FolderWriter, is_within, read_tree
 from engine.testing.crash.recorder import Recorder
 from engine.testing.crash.replay import ALL_LOST, Replay
-from engine.testing.crash.tracer import Observation, StoppedCall, Tracer
-from engine.testing.crash.tree import State, Tree, differences
+from engine.testing.crash.tracer import Observation, StoppedCall
+from engine.testing.crash.tree import State, Undecided
 from engine.testing.kill_tests.server_chaos.faults import (
     AFTER_METADATA,
     AFTER_WRITE,
@@ -21,104 +24,128 @@ from engine.testing.kill_tests.server_chaos.faults import (
     IN_RECOVERY,
     TORN_WRITE,
 )
+from engine.testing.kill_tests.server_chaos.found_losses import WRITEBACK_SECONDS, find_losses
+from engine.testing.kill_tests.server_chaos.losses import Loss
 
-Aim = tuple[str, int]
-"""Specifies the file operation at which a server is killed: a moment such as "sync" (see
-`faults.MOMENTS`), and the number of matching operations to skip first. The moment "" means no kill.
-"""
 MOMENT_AFTER = {"write": AFTER_WRITE, "store into": AFTER_WRITE, "sync": "", "sync all of": ""}
 """Maps the verb of a recorded file operation to the moment (see `faults.MOMENTS`) at which a kill
 can be aimed, or to "" for none. Verbs that are not listed count as "metadata"."""
-NAMES_REPORTED_MAX = 5
 TEAR_ATTEMPTS = 8
-
-
-class AimingRecorder(Recorder):
-    """Recorder that can kill the server at a chosen file operation.
-
-    It calls `next_request` to poll for commands from the test, such as a new target for the kill.
-    That function returns an empty list if none is waiting.
-    """
-
-    def __init__(self, folder: str, tree: Tree, next_request: Callable[[], list[Any]]) -> None:
-        super().__init__(folder, tree)
-        self._next_request, self._tracer = next_request, Tracer(self)
-        self._aim, self._killed_at = ("", 0), ""
-
-    def run(self, start: Callable[[], object], aim: Aim) -> tuple[int | None, str]:
-        """Run the server with `start` until it ends, and kill it at the file operation that `aim`
-        specifies. Return its exit code, and a description of that operation, or "" if it was not
-        killed there."""
-        self._tracer, self._aim, self._killed_at = Tracer(self), aim, ""
-        return self._tracer.run(start), self._killed_at
-
-    def idle(self) -> None:
-        self._take_requests()
-
-    def observe(self, call: StoppedCall) -> Observation:
-        self._take_requests()
-        if call.verb == "sync" and self._aim[0] == BEFORE_SYNC:
-            path = os.path.realpath(call.path())
-            if is_within(path, self.folder):
-                self._reach(f"before sync {os.path.relpath(path, self.folder)}")
-        first = len(self.operations)
-        yield from super().observe(call)
-        for operation in self.operations[first:][-1:]:
-            moment = MOMENT_AFTER.get(operation.verb, AFTER_METADATA)
-            if moment and self._aim[0] in (moment, IN_RECOVERY):
-                self._reach(f"after {operation._replace(steps=())}")  # without offsets
-
-    def _take_requests(self) -> None:
-        while request := self._next_request():
-            if request[0] == "aim":
-                self._aim = request[1], request[2]
-            else:
-                self.sync_all()
-
-    def _reach(self, place: str) -> None:
-        moment, skipped = self._aim
-        self._aim = moment, skipped - 1
-        if not skipped:
-            self._killed_at = place
-            self._tracer.kill()
+USES_ASYNC_IO = "it writes or syncs files through io_uring or Linux's AIO, which engine cannot see"
 
 
 class RecordedDisk:
     """A server's data folder, with a recording of its changes that continues across restarts.
 
-    So data that was unsynced at a kill can still be lost in a later power loss. Methods raise
-    Undecided if the recording is incomplete.
+    So data that was unsynced at a kill can still be lost in a later power loss. `kill` is called
+    with a description of the file operation that `aim` has chosen. If the recording cannot be
+    right, it ends for good, and `report` is called with the reason. Nothing is recorded if `folder`
+    is "".
     """
 
-    def __init__(self, folder: str, next_request: Callable[[], list[Any]]) -> None:
-        self._folder, self._next_request, self._writer = folder, next_request, FolderWriter(folder)
-        self._first_state = read_tree(folder).state()
-        self._reset(self._first_state)
+    def __init__(
+        self, folder: str, kill: Callable[[str], None], report: Callable[[str], None]
+    ) -> None:
+        self._folder, self._kill, self._report = folder, kill, report
+        self._writer, self._aim = FolderWriter(folder), ("", 0)
+        self._first_state: State = {}
+        self._has_ended = not folder
+        self.recorder: Recorder | None = None
+        self._begin_recording()
+        if self.recorder:
+            self._first_state = self._tree.state()
 
-    def lose_power(self, kind: str, seed: int) -> list[str]:
-        """Undo or tear the changes that are not synced; return names of the changed files."""
-        operations, rng = self.recorder.finish(), Random(seed)
+    def aim(self, moment: str, skipped: int) -> None:
+        """Choose the file operation at which the server is killed: one of `faults.MOMENTS`, or ""
+        for none, and the number of matching operations to skip first."""
+        self._aim = moment, skipped
+
+    def observe(self, call: StoppedCall) -> Observation:
+        if not (recorder := self.recorder):
+            return
+        if call.verb == "sync" and self._aim[0] == BEFORE_SYNC:
+            path = os.path.realpath(call.path())
+            if is_within(path, self._folder):
+                self._reach(f"before sync {os.path.relpath(path, self._folder)}")
+        first = len(recorder.operations)
+        yield from recorder.observe(call)
+        self._times += [monotonic()] * (len(recorder.operations) - len(self._times))
+        if recorder.uses_async_io:
+            self.give_up(USES_ASYNC_IO)
+        for operation in recorder.operations[first:][-1:]:
+            moment = MOMENT_AFTER.get(operation.verb, AFTER_METADATA)
+            if moment and self._aim[0] in (moment, IN_RECOVERY):
+                self._reach(f"after {operation._replace(steps=())}")  # without offsets
+
+    def give_up(self, reason: str) -> None:
+        """End the recording for good."""
+        if not self._has_ended:
+            self.recorder, self._has_ended = None, True
+            self._report(reason)
+
+    def sync_all(self) -> None:
+        if self.recorder:
+            with self._giving_up_on_errors():
+                self.recorder.sync_all()
+
+    def lose_power(self, kind: str, seed: int, keep_names: bool) -> list[Loss] | None:
+        """Undo or tear the changes that are not synced, and return what was lost. Without a right
+        recording, change nothing and return None."""
+        old_count = bisect_left(self._times, monotonic() - WRITEBACK_SECONDS)
+        if self.recorder:
+            with self._giving_up_on_errors():
+                self.recorder.finish()
+        if not self.recorder:
+            return None
+        operations = self.recorder.operations
         replay = Replay(self._tree, operations)
         replay.advance(len(operations))
-        if kind == TORN_WRITE:
-            # Prefer a state that differs from those that a kill and a plain power loss leave.
-            plain = replay.state(), replay.lost_state()
-            torn = (_torn_state(replay, rng) for _ in range(TEAR_ATTEMPTS))
-            state = next((one for one in torn if one not in plain), plain[1])
-        else:  # a new name may reach the disk before its data
-            names = len(replay.unsynced_names)
-            state = replay.state(rng.choice((0, names, rng.randint(0, names))), lambda _: ALL_LOST)
-        self._reset(state)
-        return sorted(differences(replay.state(), state))[:NAMES_REPORTED_MAX]
+        if keep_names:
+            replay.unsynced_names.clear()
+        state = _state_after(kind, replay, Random(seed))
+        losses = find_losses(replay, operations, state, old_count)
+        self._writer.write(state)
+        self._begin_recording()
+        return losses
 
     def lose_disk(self) -> None:
-        """Undo all changes since the first start."""
-        self._reset(self._first_state)
+        """Undo all changes since the first start. Raises Undecided or OSError."""
+        if not self._first_state:
+            raise Undecided("the folder's contents before the first start were not recorded")
+        self._writer.write(self._first_state)
+        self._begin_recording()
 
-    def _reset(self, state: State) -> None:
-        self._writer.write(state)
-        self._tree = read_tree(self._folder)
-        self.recorder = AimingRecorder(self._folder, self._tree, self._next_request)
+    def _begin_recording(self) -> None:
+        self._times: list[float] = []
+        """The time of each recorded operation."""
+        if not self._has_ended:
+            with self._giving_up_on_errors():
+                self._tree = read_tree(self._folder)
+                self.recorder = Recorder(self._folder, self._tree)
+
+    @contextmanager
+    def _giving_up_on_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except (EngineError, OSError) as error:
+            self.give_up(str(error).rstrip("."))
+
+    def _reach(self, place: str) -> None:
+        moment, skipped = self._aim
+        self._aim = moment, skipped - 1
+        if not skipped:
+            self._kill(place)
+
+
+def _state_after(kind: str, replay: Replay, rng: Random) -> State:
+    """Return the folder's contents after a fault of this kind, as the last that `replay` builds."""
+    if kind != TORN_WRITE:  # a new name may reach the disk before its data
+        names = len(replay.unsynced_names)
+        return replay.state(rng.choice((0, names, rng.randint(0, names))), lambda _: ALL_LOST)
+    # Prefer a state that differs from those that a kill and a plain power loss leave.
+    plain = replay.state(), replay.lost_state()
+    torn = (_torn_state(replay, rng) for _ in range(TEAR_ATTEMPTS))
+    return next((one for one in torn if one not in plain), None) or replay.lost_state()
 
 
 def _torn_state(replay: Replay, rng: Random) -> State:
