@@ -1,5 +1,5 @@
-"""The pytest plugin: provides the fixtures `engine_store` and `engine_crash`, and adds the store's
-logs to the report of a failed test.
+"""The pytest plugin: provides the fixtures `engine_store`, `engine_crash` and `engine_chaos`, and
+adds the store's logs to the report of a failed test.
 
 pytest loads this module in every project that has engine installed. To keep that cheap, it lies
 outside the package `engine`, and imports that package only when a test uses a fixture.
@@ -79,6 +79,39 @@ def engine_crash(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Cras
         return report
 
     return crash
+
+
+@pytest.fixture
+def engine_chaos(request: pytest.FixtureRequest) -> Callable[..., dict[str, Any]]:
+    """Provide the function `engine_chaos(file, **options)`, which runs `engine chaos --server` on a
+    file that describes workers or a cluster. It fails the test with the report unless the verdict
+    is ok, and otherwise returns the keys of `--json`.
+
+    A relative `file` is found beside the test's file. The keywords are the command's flags, as in
+    `only=["kill", "pause"]`, `fault_seconds=2` or `keep_names=True`.
+    """
+    from threading import Event
+
+    from engine_cmd.instruments import chaos_server
+
+    def chaos(file: Any, **options: Any) -> dict[str, Any]:
+        __tracebackhide__ = True
+        argv, parser = ["--server", str(request.path.parent / file)], chaos_server.parser()
+        for name, value in options.items():
+            flag = f"--{name.replace('_', '-')}"
+            if value is True:
+                argv.append(flag)
+            elif isinstance(value, list | tuple | set):
+                argv.append(f"{flag}={','.join(value)}")
+            elif value is not False and value is not None:
+                argv.append(f"{flag}={value}")
+        parent = str(request.getfixturevalue("tmp_path_factory").getbasetemp())
+        report = chaos_server.run_test(parser, parser.parse_args(argv), argv, Event(), parent)
+        if report.verdict != "ok":
+            pytest.fail("\n".join(report.lines()), pytrace=False)
+        return report.to_json()
+
+    return chaos
 
 
 @pytest.hookimpl(hookwrapper=True)

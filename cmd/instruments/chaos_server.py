@@ -1,26 +1,30 @@
 """`engine chaos --server`: injects faults into a user's own server that speaks Redis' protocol, or
-into a cluster that a Python file describes."""
+into a cluster or a system of workers that a Python file describes."""
 
 from __future__ import annotations
 
 import os
 from argparse import Namespace
-from collections import Counter
-from collections.abc import Iterator
+from contextlib import ExitStack
 from threading import Event
 from time import monotonic_ns
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, NotFoundError, UsageError
 from engine.runtime.system import IS_LINUX
-from engine.terminal import Verbatim, print_lines, print_notice, print_progress
+from engine.terminal import print_lines, print_notice, print_progress, quote_path
 from engine.testing.fault_report import EvidenceFolder, FaultReport
+from engine.testing.kill_tests.server_chaos.cluster_file import NODES_MAX, Outline
 from engine.testing.kill_tests.server_chaos.faults import (
     DISK_KINDS,
     KINDS,
+    PARTITION,
+    TERMINATE,
     FaultEvent,
     server_kinds,
+    story_line,
 )
+from engine.testing.kill_tests.server_chaos.losses import describe_losses
 from engine_cmd.flags import (
     Parser,
     float_between,
@@ -32,36 +36,41 @@ from engine_cmd.instruments.arguments import require_program
 from engine_cmd.instruments.reporting import (
     evidence_flag,
     patience_flag,
-    print_report,
     repeat_command,
 )
-from engine_cmd.instruments.verdicts import StoppedBySignal, stop_on_signals
+from engine_cmd.instruments.stopped import print_outcome
+from engine_cmd.instruments.verdicts import stop_on_signals
 
 if TYPE_CHECKING:
     from engine.testing.kill_tests.server_chaos.cluster import Cluster
     from engine.testing.kill_tests.server_chaos.runner import ServerRun, ServerSettings
 
-NODES, NODES_MAX, TIMEOUT_SECONDS = 3, 7, 30
-SECONDS_OF_ONE_NODE, SECONDS_OF_CLUSTER = 20, 60
-FAULT_SECONDS_OF_ONE_NODE, FAULT_SECONDS_OF_CLUSTER = 1, 10
+NODES, TIMEOUT_SECONDS, WAIT_SECONDS = 3, 30, 60
+SECONDS_OF_CLUSTER, SECONDS_OF_OTHERS = 60, 20
+FAULT_SECONDS_OF_CLUSTER, FAULT_SECONDS_OF_WORKERS, FAULT_SECONDS_OF_ONE_NODE = 10, 5, 1
 DESCRIPTION = """\
-Pause, kill and partition the nodes of your own server or cluster, cut their power, and check that
-the history of its clients is linearizable."""
+Pause, kill and partition the nodes of your own server, cluster or system of workers, and cut their
+power. Check that the history of its clients is linearizable, or that no accepted job is lost."""
 EXAMPLES = """\
 examples:
   engine chaos --server cluster.py
   engine chaos --server cluster.py --nodes 5 --only partition,kill
+  engine chaos --server workers.py --wait 300
   engine chaos --server -- python server.py --port {port} --dir {dir}
 
 FILE defines `command(node)`, which returns the command that starts a node, and a class
 `Client(node)` with `get(key)`, `put(key, value)` and optionally `cas(key, old, new)`. A node has
-the attributes number, name, host, port, peer_port, dir, shared_dir and cluster (all nodes).
+the attributes number, name, role, host, port, peer_port, dir, shared_dir and cluster (all nodes).
+FILE may also define `setup(nodes)` and `check(nodes)`.
+
+For jobs, `Client` has `submit(job)` and `finished()` instead. A system of workers also defines
+`ROLES`, such as {"broker": 1, "worker": 2}.
 
 Without FILE, COMMAND starts a single server that supports GET and SET of Redis' protocol. It must
 listen at {port} and keep its files in {dir}.
 
-The exit code is 0 for ok, 1 for failed, and 5 for undecided; see docs/instruments/clusters.md
-and docs/instruments/servers.md.
+The exit code is 0 for ok, 1 for failed, and 5 for undecided; see docs/instruments/clusters.md,
+docs/instruments/workers.md and docs/instruments/servers.md.
 """
 
 
@@ -77,16 +86,22 @@ def parser() -> Parser:
     parser.option("--nodes", "N", help_text, type=int_between(1, NODES_MAX))
     help_text = (
         "how long to inject faults; one whole round of faults runs in any case "
-        f"(default: {SECONDS_OF_CLUSTER}; for one node: {SECONDS_OF_ONE_NODE})"
+        f"(default: {SECONDS_OF_CLUSTER}; for one node, or for workers: {SECONDS_OF_OTHERS})"
     )
     parser.option("--seconds", "S", help_text, type=int_between(1, 86_400))
     parser.option("--seed", "N", "seed of the faults (default: random)", type=non_negative_int)
     parser.option("--only", "KIND,…", f"inject only some of {', '.join(KINDS)}", default="")
     help_text = (
-        "longest duration of a fault; it ends earlier once the other nodes have written "
-        f"(default: {FAULT_SECONDS_OF_CLUSTER}; for one node: {FAULT_SECONDS_OF_ONE_NODE})"
+        "longest duration of a fault; in a cluster it ends once the other nodes have written "
+        f"(default: {FAULT_SECONDS_OF_CLUSTER}; for workers: {FAULT_SECONDS_OF_WORKERS}; for one "
+        f"node: {FAULT_SECONDS_OF_ONE_NODE})"
     )
     parser.option("--fault-seconds", "S", help_text, type=float_between(0.1, 600))
+    help_text = (
+        f"call the missing jobs lost once none has finished for S seconds (default: {WAIT_SECONDS})"
+    )
+    parser.option("--wait", "S", help_text, type=float_between(1, 86_400))
+    parser.flag("--keep-names", "let a power loss undo no creation, rename or removal of a file")
     evidence_flag(parser, "the history and the logs")
     patience_flag(parser)
     parser.flag(
@@ -98,36 +113,42 @@ def parser() -> Parser:
 
 def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
     """Test a server or a cluster, print the report, and return its exit code."""
-    count = (flags.nodes or NODES) if flags.file else 1
     if flags.list:
-        return _list(server_kinds((), count), flags.json)
+        return _list(server_kinds((), (flags.nodes or NODES) if flags.file else 1), flags.json)
+    stop = Event()
+    signals = stop_on_signals(stop.set)
+    report = run_test(parser, flags, argv, stop, ".")
+    return print_outcome(report, next(iter(signals), None), as_json=flags.json)
+
+
+def run_test(
+    parser: Parser, flags: Namespace, argv: list[str], stop: Event, parent: str
+) -> FaultReport:
+    """Run the test that a command line describes, until its end or until `stop` is set. A new
+    folder of evidence is created in `parent`."""
     command = argv[argv.index("--") + 1 :] if "--" in argv else []
     _check_subject(parser, flags, command)
-    from engine.testing.kill_tests.server_chaos.cluster import FileCluster, RedisServer
     from engine.testing.kill_tests.server_chaos.evidence import save_evidence
+    from engine.testing.kill_tests.server_chaos.report import describe_run
 
-    settings = _settings(flags, count)
-    traced = not DISK_KINDS.isdisjoint(settings.kinds)
-    with (
-        EvidenceFolder(flags.evidence, "server.chaos") as evidence,
-        FileCluster(flags.file, count, settings.timeout, traced=traced)
-        if flags.file
-        else RedisServer(command, traced=traced) as cluster,
-    ):
-        test = _test(cluster, settings)
-        folder = ""
+    with ExitStack() as cleanup:
+        evidence = cleanup.enter_context(EvidenceFolder(flags.evidence, "server.chaos", parent))
+        cluster, settings = _prepare(flags, command, cleanup)
+        test, folder = _test(cluster, settings, stop), ""
         try:
-            if folder := evidence.keep(test.verdict == "failed" or test.has_stalled):
-                save_evidence(folder, test, cluster)
+            is_needed = test.verdict == "failed" or test.has_broken_down or test.was_stopped
+            if folder := evidence.keep(is_needed):
+                save_evidence(folder, test)
         except (OSError, EngineError) as error:
             print_notice(f"Not all evidence was saved: {error}")
-    result = _result(test, count) | {"command": command, "file": flags.file, "dir": folder or None}
+    if test.refusal:
+        if folder:
+            test.refusal.add_note(f"the logs are in {quote_path(folder)}")
+        raise test.refusal
+    reason, details, result = describe_run(test)
+    result |= {"command": command, "file": flags.file, "dir": folder or None}
     repeat = repeat_command(parser, argv, seed=settings.seed)
-    details = [*_details(result)]
-    report = FaultReport(
-        test.verdict, _reason(test), settings.seed, details, folder, repeat, result
-    )
-    return print_report(report, as_json=flags.json)
+    return FaultReport(test.verdict, reason, settings.seed, details, folder, repeat, result)
 
 
 def _check_subject(parser: Parser, flags: Namespace, command: list[str]) -> None:
@@ -149,18 +170,46 @@ def _check_subject(parser: Parser, flags: Namespace, command: list[str]) -> None
         raise NotFoundError(f"There is no file {flags.file}: name the file of your cluster.")
 
 
-def _settings(flags: Namespace, count: int) -> ServerSettings:
+def _prepare(
+    flags: Namespace, command: list[str], cleanup: ExitStack
+) -> tuple[Cluster, ServerSettings]:
+    from engine.testing.kill_tests.server_chaos.cluster import FileCluster, RedisServer
+
+    if command:
+        settings = _settings(flags, 1, Outline())
+        server = RedisServer(command, traced=not DISK_KINDS.isdisjoint(settings.kinds))
+        return cleanup.enter_context(server), settings
+    cluster = cleanup.enter_context(FileCluster(flags.file, TIMEOUT_SECONDS * flags.patience))
+    if cluster.outline.roles and flags.nodes:
+        raise UsageError(f"ROLES of {flags.file} sets the number of nodes: leave out --nodes.")
+    count = sum(cluster.outline.roles.values()) or flags.nodes or NODES
+    settings = _settings(flags, count, cluster.outline)
+    cluster.add_nodes(count, traced=not DISK_KINDS.isdisjoint(settings.kinds))
+    return cluster, settings
+
+
+def _settings(flags: Namespace, count: int, outline: Outline) -> ServerSettings:
     from engine.testing.kill_tests.server_chaos.runner import ServerSettings
     from engine.testing.kill_tests.temporary_store import choose_seed
 
-    is_alone = count == 1
+    if flags.wait and not outline.has_jobs:
+        raise UsageError("--wait needs a Client with submit and finished: leave it out.")
+    seconds, unusual = SECONDS_OF_OTHERS, set() if outline.has_jobs else {TERMINATE}
+    if outline.roles:
+        fault_seconds = FAULT_SECONDS_OF_WORKERS
+        unusual = {*DISK_KINDS, PARTITION} if len(outline.roles) == 1 else {*DISK_KINDS}
+    elif count == 1:
+        fault_seconds = FAULT_SECONDS_OF_ONE_NODE
+    else:
+        seconds, fault_seconds = SECONDS_OF_CLUSTER, FAULT_SECONDS_OF_CLUSTER * flags.patience
     return ServerSettings(
         choose_seed() if flags.seed is None else flags.seed,
-        server_kinds(flags.only.split(",") if flags.only else (), count),
-        flags.seconds or (SECONDS_OF_ONE_NODE if is_alone else SECONDS_OF_CLUSTER),
-        flags.fault_seconds
-        or (FAULT_SECONDS_OF_ONE_NODE if is_alone else FAULT_SECONDS_OF_CLUSTER * flags.patience),
+        server_kinds(flags.only.split(",") if flags.only else (), count, unusual),
+        flags.seconds or seconds,
+        flags.fault_seconds or fault_seconds,
         TIMEOUT_SECONDS * flags.patience,
+        flags.wait or WAIT_SECONDS * flags.patience,
+        flags.keep_names,
     )
 
 
@@ -173,81 +222,22 @@ def _list(kinds: list[str], as_json: bool) -> int:
     return 0
 
 
-def _test(cluster: Cluster, settings: ServerSettings) -> ServerRun:
+def _test(cluster: Cluster, settings: ServerSettings, stop: Event) -> ServerRun:
     """Run the fault test, printing each fault as it is injected, and return the finished run."""
     from engine.testing.kill_tests.server_chaos.runner import ServerRun
-
-    stop = Event()
-    ended_by = stop_on_signals(stop.set)
 
     def on_fault(fault: FaultEvent) -> None:
         if fault.number == 1 and cluster.is_exposed():
             print_notice("Other machines can reach the server: bind it to 127.0.0.1.")
-        line = f"{(fault.at - test.started_at) / 1e9:7.2f} s {fault.number:4}  {fault.kind}"
-        changed = f"; changed {', '.join(fault.changed_files)}" if fault.changed_files else ""
-        print_progress(f"{line} {fault.detail}{changed}")
+        line = f"{(fault.at - test.nodes.started_at) / 1e9:7.2f} s {fault.number:4}  {fault.kind}"
+        losses = f"; {describe_losses(fault.losses)}" if fault.losses else ""
+        print_progress(f"{line} {fault.detail}{losses}")
+
+    def on_progress(text: str) -> None:
+        print_progress(story_line(monotonic_ns() - test.nodes.started_at, text))
 
     folder = os.path.commonpath([*cluster.folders.values()])
     print_progress(f"seed {settings.seed}, port {cluster.port}, in {folder}")
-    test = ServerRun(cluster, settings, stop, on_fault)
+    test = ServerRun(cluster, settings, stop, on_fault, on_progress)
     test.run()
-    if ended_by:
-        raise StoppedBySignal(ended_by[0])
     return test
-
-
-def _result(test: ServerRun, count: int) -> dict[str, Any]:
-    from engine.testing.kill_tests.server_chaos.evidence import KEYS_SHOWN_MAX
-    from engine.testing.kill_tests.server_chaos.violations import RESENDING, likely_cause
-    from engine.testing.kill_tests.server_chaos.workload import READ, WRITE
-
-    counts, first = test.workload.counts, next(iter(test.violations), None)
-    return {
-        "nodes": count,
-        "seconds": round((monotonic_ns() - test.started_at) / 1e9, 1),
-        "faults": [fault._asdict() for fault in test.faults],
-        "outages": test.outages,
-        "left_out": f"partitions were not tested, since {test.left_out}" if test.left_out else None,
-        "writes": counts[WRITE],
-        "reads": counts[READ],
-        "unknown": counts["unknown"],
-        "keys": len(test.workload.history),
-        "wrong_keys": len(test.violations),
-        "violations": [one._asdict() for one in test.violations[:KEYS_SHOWN_MAX]],
-        "cause": likely_cause(first, test.faults, count) if test.verdict == "failed" else None,
-        "other_cause": RESENDING if first and first.may_be_resent else None,
-        "log": test.log_end,
-    }
-
-
-def _reason(test: ServerRun) -> str:
-    reason = test.reason or "the history is linearizable"
-    if test.left_out and test.verdict != "failed":
-        return f"{reason}; partitions were not tested, since {test.left_out}"
-    return reason
-
-
-def _details(result: dict[str, Any]) -> Iterator[str]:
-    faults = result["faults"]
-    kinds = Counter(fault["kind"] for fault in faults)
-    counts = ", ".join(f"{count} {kind}" for kind, count in kinds.items())
-    if DISK_KINDS.intersection(kinds):
-        counts += f"; {sum(bool(fault['changed_files']) for fault in faults)} lost unsynced data"
-    if result["outages"]:
-        counts += f"; during {len(result['outages'])} the other nodes wrote nothing"
-    yield f"faults   {counts or 'none'}"
-    yield (
-        f"checked  {result['writes']} acknowledged writes, {result['unknown']} of unknown outcome "
-        f"and {result['reads']} reads, on {result['keys']} keys"
-    )
-    if result["wrong_keys"] > 1:
-        yield f"wrong    {result['wrong_keys']} keys"
-    for violation in result["violations"][:1]:
-        yield from map(Verbatim, violation["story"])
-    if result["log"]:
-        yield "the end of its log:"
-        yield from (f"  {line}" for line in result["log"])
-    if result["cause"]:
-        yield f"likely cause: {result['cause']}"
-    if result["other_cause"]:
-        yield f"possible cause: {result['other_cause']}"

@@ -52,19 +52,26 @@ class StoppedBySignal(KeyboardInterrupt):
 
 def stop_on_signals(stop: Callable[[], None]) -> list[int]:
     """Install handlers that call `stop` at the first SIGINT or SIGTERM, so that the test can clean
-    up. A second signal ends the process at once.
+    up. A later signal ends the process at once, unless it follows within a second: `timeout` and
+    some CI runners send theirs twice.
 
-    Return a list to which the received signal is appended.
+    Return a list to which the first signal is appended.
     """
     import signal
+    from time import monotonic
 
     received: list[int] = []
+    first_at = 0.0
 
     def end(number: int, frame: object) -> None:
-        received.append(number)
-        stop()
-        for signal_number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(signal_number, signal.SIG_DFL)
+        nonlocal first_at
+        if not received:
+            first_at = monotonic()
+            received.append(number)
+            stop()
+        elif monotonic() > first_at + 1:
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
 
     for signal_number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(signal_number, end)

@@ -1,11 +1,13 @@
 """Kill tests of a user's server or cluster (`engine chaos --server`).
 
-* `runner`: `ServerRun` alternates between sending `load` and injecting `faults`, and gives the
-  verdict.
-* `workload`: chooses the requests and records their outcomes.
-* `violations`: explains a history that is not linearizable; `problems` explains a node that exits
-  or hangs.
-* `evidence`: saves the history, logs and data of a run.
+* `runner`: `ServerRun` plans the `faults`, lets the `injector` inject them, and gives the verdict.
+  `problems` explains a node that exits or hangs.
+* `load`: the base of the two workloads, which sends requests and waits for their replies.
+* `key_load`: checks that keys are linearizable. `workload` chooses its requests and records their
+  outcomes, and `violations` explains a history that is not linearizable.
+* `job_load`: checks that no accepted job is lost. `jobs` records what became of each job.
+* `report` and `evidence`: describe a run, and save its history, logs and data.
+* `nodes`: starts, signals and watches the nodes.
 * `clients`: sends the requests, either through a `redis_connection` or through the user's own
   client class. `cluster_file` loads that class, and `file_clients` runs it in processes of its own.
 * `cluster`: the nodes, each of which is a `server`. Their `network` is built with `netlink`.

@@ -65,6 +65,11 @@ class LoadClient:
         self.rests_until, self.deadline = 0.0, inf
 
 
+type RequestSource = Callable[[LoadClient, int], Operation | None]
+"""Function that is called with a client and the time, and returns the client's next request, or
+None if it has none at the moment."""
+
+
 class LoadClients(Closeable):
     """Drives a set of clients from one thread, and passes each finished operation to `record`.
 
@@ -79,21 +84,21 @@ class LoadClients(Closeable):
     ) -> None:
         self.clients, self._connect, self._record = clients, connect, record
         self._selector = selectors.DefaultSelector()
-        self.last_errors: dict[str, str] = {}
+        self.last_errors: dict[str, Exception] = {}
         """The last error of each node's clients."""
 
-    def send(self, source: Callable[[LoadClient, int], Operation]) -> None:
-        """Let each idle client connect, or send the request `source(client, now)`."""
+    def send(self, source: RequestSource) -> None:
+        """Let each idle client connect, or send its next request."""
         for client in self.clients:
             if client.request or client.is_idle or client.rests_until > monotonic():
                 continue
             try:
                 if not client.connection:
                     self._open(client)
-                elif client.connection.is_ready:
-                    client.request = source(client, monotonic_ns())
+                elif client.connection.is_ready and (request := source(client, monotonic_ns())):
+                    client.request = request
                     client.deadline = monotonic() + client.request_timeout()
-                    client.connection.send(client.request)
+                    client.connection.send(request)
             except OSError as error:
                 self._fail(client, error)
 
@@ -137,7 +142,7 @@ class LoadClients(Closeable):
             client.deadline = inf
 
     def _fail(self, client: LoadClient, error: Exception) -> None:
-        self.last_errors[client.node] = str(error)
+        self.last_errors[client.node] = error
         client.rests_until = monotonic() + REST_SECONDS
         self._end_request(client)
         if isinstance(error, OSError):

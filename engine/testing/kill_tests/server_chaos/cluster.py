@@ -14,6 +14,7 @@ from engine.errors import NotFoundError, RefusedError, UsageError
 from engine.runtime.tcp_ports import bind_socket
 from engine.testing.chaos.keeper import Keeper
 from engine.testing.kill_tests.server_chaos.clients import Connection
+from engine.testing.kill_tests.server_chaos.cluster_file import WORKER, Outline
 from engine.testing.kill_tests.server_chaos.file_clients import NO_PROXY, FileClients
 from engine.testing.kill_tests.server_chaos.helper import Log
 from engine.testing.kill_tests.server_chaos.network import NamespacesForbidden, Network
@@ -34,21 +35,23 @@ outgoing connection can take a server's port while the server restarts."""
 
 class Cluster(Closeable):
     """Base class for the set of servers (nodes) under test. The caller starts them. Their processes
-    and files are removed by `close`, or when this process ends. With `traced`, their file
-    operations are recorded, which is needed to simulate power losses."""
+    and files are removed by `close`, or when this process ends. If they are `traced`, their
+    file operations are recorded, which is needed to simulate power losses."""
 
-    has_cas = False
+    outline = Outline()
     is_from_file = False
 
-    def __init__(self, cleanup: ExitStack, *, traced: bool) -> None:
+    def __init__(self, cleanup: ExitStack) -> None:
         self.servers: dict[str, UserServer] = {}
         self.folders: dict[str, str] = {}
+        self.roles: dict[str, list[str]] = {}
+        """The nodes of each role; empty unless this is a system of workers."""
         self.logs: list[Log] = []
         self.network: Network | None = None
         self.network_problem = ""
         """Reason why the nodes have no network that can be partitioned, with advice on how to fix
         that; empty if they have one."""
-        self._cleanup, self._is_traced = cleanup, traced
+        self._cleanup = cleanup
         self.port = self._claim_port()
         self._keeper = cleanup.enter_context(Keeper(()))
         self.folder = os.path.realpath(self._keeper.folder)
@@ -56,8 +59,21 @@ class Cluster(Closeable):
     def close(self) -> None:
         self._cleanup.close()
 
-    def connect(self, node: str) -> Connection | None:
-        """Begin to connect a client to a node, or return None if it is known not to listen."""
+    @property
+    def workers(self) -> list[str]:
+        return self.roles.get(WORKER, [])
+
+    def client_nodes(self) -> list[str]:
+        """Return the nodes that have clients: all, or those of the first role besides workers."""
+        others = (nodes for role, nodes in self.roles.items() if role != WORKER)
+        return next(others, [*self.servers])
+
+    def connect(self, node: str, hook: str = "") -> Connection | None:
+        """Begin to connect a client to a node, or return None if it is known not to listen.
+
+        With `hook`, call that function of the user's file in the node's network instead. The
+        connection is ready once the function has returned.
+        """
         raise NotImplementedError
 
     def cas_problem(self) -> str:
@@ -84,12 +100,14 @@ class Cluster(Closeable):
         self.logs.append(self._cleanup.enter_context(Log(f"{self.folder}/{name}.log")))
         return self.logs[-1]
 
-    def _add_server(self, node: str, command: Sequence[str], log: str, namespace: str) -> None:
+    def _add_server(
+        self, node: str, command: Sequence[str], log: str, namespace: str, *, traced: bool
+    ) -> None:
         folder = self.folders[node]
         variables = {"ENGINE_SERVER_PORT": str(self.port), "ENGINE_SERVER_DIR": folder}
         if self.is_from_file:
             variables |= NO_PROXY
-        recorded = folder if self._is_traced else ""
+        recorded = folder if traced else ""
         server = UserServer(
             self._keeper, command, variables, self._new_log(log), recorded, namespace
         )
@@ -115,14 +133,14 @@ class RedisServer(Cluster):
         self._hosts: set[str] = set()
         """Hosts at which the server has listened."""
         with ExitStack() as cleanup:
-            super().__init__(cleanup, traced=traced)
+            super().__init__(cleanup)
             folder = self.folders[self.NODE] = self._new_folder("data")
             port = str(self.port)
             words = [one.replace("{port}", port).replace("{dir}", folder) for one in command]
-            self._add_server(self.NODE, words, "server", "")
+            self._add_server(self.NODE, words, "server", "", traced=traced)
             self._cleanup = cleanup.pop_all()
 
-    def connect(self, node: str) -> Connection | None:
+    def connect(self, node: str, hook: str = "") -> Connection | None:
         address = self.address()
         return RedisConnection(address, self.address) if address else None
 
@@ -141,8 +159,8 @@ class RedisServer(Cluster):
 
 
 class FileCluster(Cluster):
-    """The nodes that a user's cluster file describes. Raises EngineError for a mistake in that
-    file.
+    """The nodes that a user's cluster file describes. The constructor loads the file, and
+    `add_nodes` must follow. Both raise EngineError for a mistake in the file.
 
     Each node gets its own network namespace if the system allows that, and otherwise its own
     loopback address.
@@ -150,38 +168,44 @@ class FileCluster(Cluster):
 
     is_from_file = True
 
-    def __init__(self, path: str, count: int, timeout: float, *, traced: bool) -> None:
+    def __init__(self, path: str, timeout: float) -> None:
         with ExitStack() as cleanup:
-            super().__init__(cleanup, traced=traced)
-            log = self._new_log("clients")
-            try:
-                self.network = cleanup.enter_context(Network(self._keeper, count, log))
-                hosts, namespaces = self.network.hosts, self.network.namespaces
-            except NamespacesForbidden as error:
-                self.network_problem = str(error)
-                hosts, namespaces = _loopback_hosts(self.port, count), [""] * count
-            ports, shared, nodes = (self.port, self._claim_port()), self._new_folder("shared"), []
-            for number, host in enumerate(hosts, 1):
-                folder = self.folders[f"n{number}"] = self._new_folder(f"n{number}")
-                nodes.append((number, host, *ports, folder, shared))
-            self._clients = FileClients(self._keeper, path, nodes, log, timeout)
-            cleanup.enter_context(self._clients)
-            self.has_cas = self._clients.has_cas
-            self._namespaces = dict(zip(self.folders, namespaces, strict=True))
-            for node, command in zip(self.folders, self._clients.commands, strict=True):
-                if not shutil.which(command[0]):
-                    raise NotFoundError(
-                        f"{command[0]!r}, the program of {node} in {path}, is not an executable "
-                        "file, nor a program in PATH: install it, or give its path."
-                    )
-                self._add_server(node, command, node, self._namespaces[node])
+            super().__init__(cleanup)
+            self._log = self._new_log("clients")
+            self._clients = FileClients(self._keeper, path, self._log, timeout)
+            self.outline = cleanup.enter_context(self._clients).outline
             self._cleanup = cleanup.pop_all()
 
-    def connect(self, node: str) -> Connection:
-        return self._clients.connect(list(self.servers).index(node), self._namespaces[node])
+    def add_nodes(self, count: int, *, traced: bool) -> None:
+        """Prepare `count` nodes. If the file has roles, `count` must be the sum of their nodes."""
+        for role, size in self.outline.roles.items():
+            self.roles[role] = [f"{role}{n + 1}" for n in range(size)] if size > 1 else [role]
+        role_of = {node: role for role, nodes in self.roles.items() for node in nodes}
+        role_of = role_of or {f"n{number + 1}": "" for number in range(count)}
+        try:
+            self.network = self._cleanup.enter_context(Network(self._keeper, count, self._log))
+            hosts, namespaces = self.network.hosts, self.network.namespaces
+        except NamespacesForbidden as error:
+            self.network_problem = str(error)
+            hosts, namespaces = _loopback_hosts(self.port, count), [""] * count
+        ports, shared, nodes = (self.port, self._claim_port()), self._new_folder("shared"), []
+        for number, (node, host) in enumerate(zip(role_of, hosts, strict=True), 1):
+            folder = self.folders[node] = self._new_folder(node)
+            nodes.append((number, node, role_of[node], host, ports, folder, shared))
+        self._namespaces = dict(zip(role_of, namespaces, strict=True))
+        for node, command in zip(role_of, self._clients.commands(nodes), strict=True):
+            if not shutil.which(command[0]):
+                raise NotFoundError(
+                    f"{command[0]!r}, the program of {node} in {self._clients.path}, is not an "
+                    "executable file, nor a program in PATH: install it, or give its path."
+                )
+            self._add_server(node, command, node, self._namespaces[node], traced=traced)
+
+    def connect(self, node: str, hook: str = "") -> Connection:
+        return self._clients.connect(list(self.servers).index(node), self._namespaces[node], hook)
 
     def cas_problem(self) -> str:
-        if not self.has_cas or CAS in self._clients.working_calls:
+        if not self.outline.has_cas or CAS in self._clients.working_calls:
             return ""
         return self._clients.last_errors.get(CAS, "it hangs")
 

@@ -1,23 +1,42 @@
 """Loads the user's cluster file: Python code that defines `command(node)`, to start a node, and a
-class `Client`."""
+class `Client`. It may also define roles, and the functions `setup(nodes)` and `check(nodes)`."""
 
 from __future__ import annotations
 
 import inspect
 import os
+import re
 import sys
 import traceback
+from collections.abc import Iterable, Mapping
 from types import ModuleType
 from typing import Any
 
 from engine.errors import UsageError
 from engine.python_source import read_python
+from engine.record import Record
 from engine.signatures import signature
 from engine.testing.kill_tests.server_chaos.workload import CAS, READ, label_of, value_of
 
-SIGNATURES = {"get": ("key",), "put": ("key", "value"), "cas": ("key", "old", "new")}
+KEY_METHODS = {"get": ("key",), "put": ("key", "value")}
+CAS_METHOD = {"cas": ("key", "old", "new")}
+JOB_METHODS = {"submit": ("job",), "finished": ()}
+HOOKS = SETUP, CHECK = "setup", "check"
+WORKER = "worker"
+NODES_MAX = 7
 MODULE = "cluster_file"
 ERROR_CHARS_MAX = 200
+
+
+class Outline(Record):
+    """Summary of a user's file, for the process of the test, which does not load it."""
+
+    has_jobs: bool = False
+    has_cas: bool = False
+    hooks: tuple[str, ...] = ()
+    roles: Mapping[str, int] = {}
+    """The number of nodes of each role; empty if all nodes are alike."""
+    faulty_roles: tuple[str, ...] = ()
 
 
 class Node:
@@ -25,10 +44,17 @@ class Node:
     `shared_dir` are the same for all nodes."""
 
     def __init__(
-        self, number: int, host: str, port: int, peer_port: int, folder: str, shared_dir: str
+        self,
+        number: int,
+        name: str,
+        role: str,
+        host: str,
+        ports: tuple[int, int],
+        folder: str,
+        shared_dir: str,
     ) -> None:
-        self.number, self.name = number, f"n{number}"
-        self.host, self.port, self.peer_port = host, port, peer_port
+        self.number, self.name, self.role = number, name, role
+        self.host, (self.port, self.peer_port) = host, ports
         self.dir, self.shared_dir = folder, shared_dir
         self.cluster: list[Node] = []
         """The nodes of the cluster, ordered by their numbers, which begin at 1."""
@@ -62,11 +88,25 @@ class ClusterFile:
         self._require(getattr(self._module, "command", None), "`def command(node)`", 1)
         self.client_class: Any = getattr(self._module, "Client", None)
         self._require(self.client_class, "a class Client with `def __init__(self, node)`", 1)
-        self.has_cas = hasattr(self.client_class, "cas")
-        for name, parameters in SIGNATURES.items():
-            if name != "cas" or self.has_cas:
-                form = f"`def {name}(self, {', '.join(parameters)})` in its class Client"
-                self._require(getattr(self.client_class, name, None), form, 1 + len(parameters))
+        names = set(dir(self.client_class))
+        has_jobs = not names.isdisjoint(JOB_METHODS) and not names.issuperset(KEY_METHODS)
+        has_jobs |= names.issuperset(JOB_METHODS)
+        has_cas = not has_jobs and "cas" in names
+        methods = JOB_METHODS if has_jobs else KEY_METHODS | (CAS_METHOD if has_cas else {})
+        for name, parameters in methods.items():
+            form = f"`def {name}({', '.join(('self', *parameters))})` in its class Client"
+            self._require(getattr(self.client_class, name, None), form, 1 + len(parameters))
+        self.outline = Outline(has_jobs, has_cas, self._hooks())
+        if has_jobs:
+            self._read_roles()
+
+    def call_hook(self, name: str, nodes: list[Node]) -> None:
+        """Call `setup` or `check`, and raise an exception if it fails."""
+        result = getattr(self._module, name)(nodes)
+        if name == CHECK and result not in (None, True, False):
+            raise WrongUse(f"check returned {result!r:.60} instead of None, True or False")
+        if name == CHECK and result is not None and not result:
+            raise AssertionError("it returned False")
 
     def command(self, node: Node) -> list[str]:
         """Return the program of a node, with its arguments."""
@@ -102,6 +142,41 @@ class ClusterFile:
         place = f" ({self._path}:{lines[-1]})" if lines else ""
         return " ".join(message.split())[:ERROR_CHARS_MAX] + place
 
+    def _hooks(self) -> tuple[str, ...]:
+        hooks = tuple(name for name in HOOKS if callable(getattr(self._module, name, None)))
+        for name in hooks:
+            if [*signature(function := getattr(self._module, name)).parameters][:1] != ["nodes"]:
+                raise UsageError(
+                    f"engine calls `{name}` of {self._path} with the list of nodes: write "
+                    f"`def {name}(nodes)`, or rename it if it has another purpose."
+                )
+            self._require(function, f"`def {name}(nodes)`", 1)
+        return hooks
+
+    def _read_roles(self) -> None:
+        roles = getattr(self._module, "ROLES", {})
+        faulty = getattr(self._module, "FAULTY_ROLES", [WORKER] if roles else [])
+        if roles != {} and not (
+            isinstance(roles, dict)
+            and WORKER in roles
+            and all(re.fullmatch("(?!shared$|clients$)[a-z][a-z_-]*", str(one)) for one in roles)
+            and all(isinstance(count, int) and count > 0 for count in roles.values())
+            and sum(roles.values()) <= NODES_MAX
+        ):
+            raise UsageError(
+                f"ROLES of {self._path} is {roles!r:.{ERROR_CHARS_MAX}}: give the number of nodes "
+                f'for "worker" and for each other role in small letters, at most {NODES_MAX} in '
+                'all, as in {"broker": 1, "worker": 2}.'
+            )
+        is_list = isinstance(faulty, list | tuple | set) and bool(faulty) == bool(roles)
+        if not is_list or any(str(role) not in roles for role in faulty):
+            raise UsageError(
+                f"FAULTY_ROLES of {self._path} is {faulty!r:.{ERROR_CHARS_MAX}}: list some of the "
+                'roles in ROLES, as in ["worker", "broker"].'
+            )
+        in_order = tuple(role for role in roles if role in faulty)
+        self.outline = self.outline._replace(roles=roles, faulty_roles=in_order)
+
     def _mistake(self, error: BaseException, problem: str) -> UsageError:
         return UsageError(f"{self._path} {problem}: {self.describe(error)}.")
 
@@ -135,6 +210,21 @@ def execute(client: Any, kind: str, key: str, argument: Any) -> object:
     if client.put(key, value_of(argument).decode()) is False:
         raise RuntimeError("put returned False")
     return None
+
+
+def execute_for_jobs(client: Any, kind: str, job: str, _: object) -> list[str] | None:
+    """Call `submit` or `finished` of the user's client, as `execute` does for keys."""
+    if kind != READ:
+        if client.submit(job) is False:
+            raise RuntimeError("submit returned False")
+        return None
+    listed = client.finished()
+    if isinstance(listed, Iterable) and not isinstance(listed, str | bytes | Mapping):
+        jobs = [one.decode(errors="replace") if isinstance(one, bytes) else one for one in listed]
+        if all(isinstance(one, str) for one in jobs):
+            return jobs
+        listed = jobs
+    raise WrongUse(f"finished returned {listed!r:.60} instead of a list of texts or bytes")
 
 
 def looks_like_mistake(error: BaseException) -> bool:

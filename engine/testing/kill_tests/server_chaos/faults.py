@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import cycle, product
 from random import Random
 
 from engine.errors import UsageError
 from engine.record import Record
+from engine.testing.kill_tests.server_chaos.losses import Loss, describe_losses
 
-PARTITION, PAUSE, KILL = "partition", "pause", "kill"
+PARTITION, PAUSE, TERMINATE, KILL = "partition", "pause", "terminate", "kill"
 POWER_LOSS, TORN_WRITE = "power-loss", "torn-write"
 KINDS = {
     PARTITION: "all packets between some nodes of a cluster and the others are dropped",
     PAUSE: "SIGSTOP to all processes of a node, and later SIGCONT",
-    KILL: "SIGKILL to all of them, and a restart",
+    TERMINATE: "SIGTERM to the main process of a node, SIGKILL 10 s later, and a restart",
+    KILL: "SIGKILL to all processes of a node, and a restart",
     POWER_LOSS: "a kill that also undoes changes to files that were not synced",
     TORN_WRITE: "a power loss that keeps some parts of the writes that were not synced",
 }
 """Description of each kind of fault, ordered from the mildest to the harshest."""
 DISK_KINDS = frozenset((POWER_LOSS, TORN_WRITE))
 """Kinds of faults that need a recording of the nodes' file operations."""
-CRASH_KINDS = DISK_KINDS | {KILL}
+CRASH_KINDS = DISK_KINDS | {TERMINATE, KILL}
+"""Kinds of faults that end a node."""
 MOMENTS = ("any", "sync", "write", "metadata", "recovery")
 """Moments at which a traced server can be killed: at any time, before a sync, after a write, after
 a change of metadata, or during its recovery from a first kill."""
@@ -57,13 +61,13 @@ class ServerFault(Record):
 class FaultEvent(Record):
     """A fault that was injected into `nodes`. It lasted from `at` to `until`, in nanoseconds of the
     history's clock. `requests` counts the requests that were open when it began or were sent during
-    it."""
+    it, or in a system of workers the jobs that it found unfinished."""
 
     number: int
     kind: str
     at: int
     detail: str
-    changed_files: tuple[str, ...] = ()
+    losses: tuple[Loss, ...] = ()
     nodes: tuple[str, ...] = ()
     until: int = 0
     requests: int = 0
@@ -71,17 +75,30 @@ class FaultEvent(Record):
     def __str__(self) -> str:
         return f"fault {self.number} ({self.kind} {self.detail})"
 
+    def line(self, started_at: int) -> str:
+        """Return the fault's line in the story of a failure."""
+        text = f"fault {self.number}: {self.kind} {self.detail}"
+        if self.nodes and (seconds := (self.until - self.at) / 1e9) >= 0.005:
+            text += f", for {seconds:.2f} s"
+        if self.losses:
+            text += f"; {describe_losses(self.losses)}"
+        return story_line(self.at - started_at, text)
 
-def server_kinds(only: Sequence[str], node_count: int) -> list[str]:
-    """Return the kinds of faults named in `only`, or else all that suit the number of nodes, with
-    the mildest first. Raises UsageError."""
+
+def story_line(nanoseconds: int, text: str) -> str:
+    return f"{nanoseconds / 1e9:7.2f} s  {text}"
+
+
+def server_kinds(only: Sequence[str], node_count: int, unusual: Collection[str] = ()) -> list[str]:
+    """Return the kinds of faults named in `only`, with the mildest first. If it is empty, return
+    all that suit the number of nodes and are not `unusual`. Raises UsageError."""
     if PARTITION in only and node_count == 1:
         raise UsageError("A partition needs several nodes: give a cluster file, and --nodes.")
     kinds = [kind for kind in KINDS if kind != PARTITION or node_count > 1]
     for kind in only:
         if kind not in kinds:
             raise UsageError(f"{kind!a} is no fault for a server: use {', '.join(kinds)}.")
-    return [kind for kind in kinds if kind in only or not only]
+    return [kind for kind in kinds if (kind in only if only else kind not in unusual)]
 
 
 def fault_round(
@@ -101,30 +118,51 @@ def fault_round(
         kind: str, victims: Sequence[tuple[str, ...]], moment: str = ANY_TIME, crashes: int = 1
     ) -> ServerFault:
         skips = sorted(rng.sample(reach, crashes))
+        moment = ANY_TIME if kind == TERMINATE else moment
         if len(nodes) == 1:
             limit, writes = round(rng.uniform(0.1, 1) * seconds, 3), rng.randint(20, 60)
         else:
             limit, writes = seconds, rng.randint(10, 25)
         return ServerFault(kind, victims, moment, skips, writes, limit, rng.getrandbits(32))
 
-    everyone = [tuple(nodes)]
+    # A cluster takes seconds to recover, so each crash has only one moment.
+    everyone, moment_of_round = [tuple(nodes)], moments[(number - 1) % len(moments)]
+    turns = cycle(rng.sample(moments, len(moments)))
     for kind in kinds:
         if len(nodes) == 1:
-            for moment in [ANY_TIME] * 2 if kind == PAUSE else moments:
+            for moment in [ANY_TIME] * 2 if kind in (PAUSE, TERMINATE) else moments:
                 # Appends to a log are all alike, but each of them tears in another way.
                 is_series = moment in (AFTER_METADATA, IN_RECOVERY) or kind == TORN_WRITE
                 yield fault(kind, everyone, moment, SERIES if is_series else 1)
         elif kind in CRASH_KINDS:
-            # A cluster takes seconds to recover, so a round has only one moment.
-            moment = BEFORE_SYNC if kind == TORN_WRITE else moments[(number - 1) % len(moments)]
-            yield fault(kind, _minorities(nodes, rng)[:1], moment)
-            yield fault(kind, everyone, moment)
+            # Each node has a turn, so one of these crashes hits the leader, if there is one.
+            alone = [(node,) for node in rng.sample(nodes, len(nodes))]
+            for group in dict.fromkeys([*alone, _minorities(nodes, rng)[0]]):
+                yield fault(kind, [group], BEFORE_SYNC if kind == TORN_WRITE else next(turns))
+            yield fault(kind, everyone, BEFORE_SYNC if kind == TORN_WRITE else moment_of_round)
         else:
             groups = _minorities(nodes, rng)
             for group in groups:  # one of them has the leader, if there is one
                 yield fault(kind, [group])
             if kind == PARTITION:
                 yield fault(kind, _rotation(groups, rng))
+
+
+def role_round(
+    seed: int, number: int, kinds: Sequence[str], roles: Iterable[Sequence[str]], seconds: float
+) -> Iterator[ServerFault]:
+    """Yield the faults for one round of a system of workers. `roles` has the nodes of each role
+    that may be hit.
+
+    Each kind hits each node alone, and then all nodes of its role. Only that last fault is sure to
+    meet a worker that holds a job, since the test cannot see which worker does.
+    """
+    rng = Random(f"{seed} {number}")
+    for kind, nodes in product(kinds, roles):
+        alone = [(node,) for node in rng.sample(nodes, len(nodes))]
+        for group in dict.fromkeys([*alone, tuple(nodes)]):
+            limit, writes = round(rng.uniform(0.1, 1) * seconds, 3), rng.randint(10, 25)
+            yield ServerFault(kind, [group], ANY_TIME, [0], writes, limit, rng.getrandbits(32))
 
 
 def _minorities(nodes: Sequence[str], rng: Random) -> list[tuple[str, ...]]:

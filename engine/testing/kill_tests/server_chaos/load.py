@@ -6,16 +6,19 @@ checks as much per fault as a fast one.
 
 from __future__ import annotations
 
+import os
 from collections import defaultdict, deque
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
+from contextlib import AbstractContextManager
 from functools import partial
 from statistics import median
-from threading import Event
 from time import monotonic, monotonic_ns
 
-from engine.testing.kill_tests.server_chaos.clients import LoadClient, LoadClients
-from engine.testing.kill_tests.server_chaos.cluster import Cluster
-from engine.testing.kill_tests.server_chaos.workload import READ, WRITE, ServerWorkload
+from engine.closeable import Closeable
+from engine.testing.kill_tests.server_chaos.clients import LoadClient, LoadClients, RequestSource
+from engine.testing.kill_tests.server_chaos.cluster_file import CHECK
+from engine.testing.kill_tests.server_chaos.nodes import Nodes
+from engine.testing.kill_tests.server_chaos.workload import WRITE
 from engine.verify.history import Operation
 
 CLIENTS_OF_ONE_NODE = 6
@@ -33,56 +36,88 @@ HASTY_SECONDS_MIN, HASTY_LATENCIES, HASTY_SHARE = 0.15, 10, 0.2
 `HASTY_SECONDS_MIN`, `HASTY_LATENCIES` times the median latency, and `HASTY_SHARE` of the time that
 the current step has taken."""
 LATENCIES_KEPT = 100
-
-
-class RunEnded(Exception):
-    """The run was stopped, or has found a violation."""
-
-
-class NodeExited(Exception):
-    """A node has ended by itself."""
-
-    def __init__(self, node: str) -> None:
-        self.node = node
+FIRST_WRITES = LAST_WRITES = 6
 
 
 class NoReply(Exception):
-    """No request of this kind through the node has succeeded within the timeout. If only some keys
-    could not be read, `key` names one of them."""
+    """No request of this kind through the node has succeeded within the timeout.
 
-    def __init__(self, node: str, kind: str, last_error: str, key: str = "") -> None:
-        self.node, self.kind, self.last_error, self.key = node, kind, last_error, key
-
-
-class Load:
-    """Sends a workload's requests to the nodes, and waits for the replies.
-
-    Methods that wait raise RunEnded, NodeExited or InvalidReply, and NoReply after `timeout`
-    seconds without progress. They return early if a server is killed at a targeted file operation.
+    For reads, `key` is one that could not be read, and `others_work` is True if some could.
     """
 
     def __init__(
-        self, cluster: Cluster, workload: ServerWorkload, timeout: float, stop_event: Event
+        self,
+        node: str,
+        kind: str,
+        last_error: Exception | None,
+        key: str = "",
+        *,
+        others_work: bool = False,
     ) -> None:
-        self._cluster, self._workload = cluster, workload
-        self._timeout, self._stop_event = timeout, stop_event
-        self._call_timeout = timeout / CALLS_PER_TIMEOUT
+        self.node, self.kind, self.last_error = node, kind, last_error
+        self.key, self.others_work = key, others_work
+
+
+class Load(Closeable):
+    """Base class of the workloads, each of which sends its requests and checks one promise.
+
+    Methods that wait raise RunEnded (also when the promise is broken), NodeExited or InvalidReply,
+    and NoReply after `nodes.timeout` seconds without progress. They return early if a server is
+    killed at a targeted file operation.
+    """
+
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes, self._cluster = nodes, nodes.cluster
+        self._client_nodes = self._cluster.client_nodes()
         self._latencies: deque[int] = deque(maxlen=LATENCIES_KEPT)
         self._step_began = 0
         self._written: defaultdict[str, list[str]] = defaultdict(list)
         """The keys that each node's clients have written during the current wait for writes."""
-        self._unread: set[str] = set()
-        """Keys that the majority side of a partition must still read before `take_over` lets it
-        write."""
+        # The nodes may have kept the data of an earlier run outside of their folders.
+        self._prefix = os.urandom(3).hex() + ("-" if self._cluster.is_from_file else ":")
         self.sent = 0
         """The number of random requests so far."""
-        self.starting: set[str] = set()
-        """Nodes that were started or restarted and have not answered a request since. The caller
-        adds a node when it starts it."""
+        self.has_worked = False
+        """True once the system has acknowledged a write, or its workers have finished a job."""
 
-    def clients(self) -> LoadClients:
-        """Return new clients of all nodes, which record their operations in the workload."""
-        clients = [one for node in self._cluster.servers for one in self._clients_of(node)]
+    # --- the promise -----------------------------------------------------------------------------
+
+    def begin(self) -> None:
+        """Make sure that the system and the user's client work without faults."""
+        raise NotImplementedError
+
+    def check_after_fault(self) -> None:
+        raise NotImplementedError
+
+    def check_after_kind(self) -> None:
+        """Check what takes too long to be checked after each fault."""
+
+    def check_all(self) -> None:
+        raise NotImplementedError
+
+    def violation(self) -> str:
+        """Return how the requests so far break the promise, or "". It sends no request."""
+        raise NotImplementedError
+
+    def await_reply(self, node: str) -> None:
+        """Wait until a node answers a read that is not recorded."""
+        raise NotImplementedError
+
+    def finds_data(self) -> bool:
+        """Return whether the nodes still return anything that was written, without recording it."""
+        raise NotImplementedError
+
+    def _request(self, client: LoadClient, now: int) -> Operation | None:
+        raise NotImplementedError
+
+    # --- requests --------------------------------------------------------------------------------
+
+    def close(self) -> None:
+        """Close the clients that the workload keeps, if any."""
+
+    def clients(self) -> AbstractContextManager[LoadClients]:
+        """Return new clients, whose operations are recorded."""
+        clients = [one for node in self._client_nodes for one in self._clients_of(node)]
         return LoadClients(clients, self._cluster.connect, self._record)
 
     def write(self, clients: LoadClients, count: int) -> None:
@@ -91,14 +126,14 @@ class Load:
         self._begin_step()
 
         def silent_nodes() -> list[str]:
-            return [node for node in self._cluster.servers if not self._written[node]]
+            return [node for node in self._client_nodes if not self._written[node]]
 
         def missing() -> int:
-            return max(0, count - self._count_writes(self._cluster.servers)) + len(silent_nodes())
+            return max(0, count - self._count_writes(self._client_nodes)) + len(silent_nodes())
 
-        if not self._exchange(clients, self._request, missing, self._timeout):
-            node = next(iter(silent_nodes() or self._cluster.servers))
-            raise NoReply(node, WRITE, clients.last_errors.get(node, ""))
+        if not self._exchange(clients, self._request, missing, self._nodes.timeout):
+            node = (silent_nodes() or self._client_nodes)[0]
+            raise NoReply(node, WRITE, clients.last_errors.get(node))
         self.send(clients)
 
     def write_through(
@@ -112,77 +147,56 @@ class Load:
         )
         return self._count_writes(nodes) > 0
 
-    def take_over(self, clients: LoadClients, nodes: Collection[str], seconds: float) -> bool:
-        """Wait until these nodes, the majority side of a partition, serve requests. Return whether
-        they do within `seconds`.
-
-        Their clients first read the keys that were written last, and then write one new key. These
-        nodes get few requests, and the cut-off nodes get many. So a leader that was cut off ends up
-        with a longer log than its successor, which tests the elections that follow.
-        """
-        self._unread = {keys[-1] for keys in self._written.values() if keys}
-        self._begin_step()
-
-        def request(client: LoadClient, now: int) -> Operation:
-            if client.node not in nodes:
-                return self._request(client, now)
-            if self._unread:
-                return Operation(client.name, READ, min(self._unread), (), now)
-            return self._workload.first_write(client.name, now)
-
-        active = {client.node: client for client in clients.clients if not client.only_reads}
-        for client in clients.clients:
-            client.is_idle = client.node in nodes and client is not active[client.node]
-        self._exchange(clients, request, lambda: int(not self._count_writes(nodes)), seconds)
-        return self._count_writes(nodes) > 0
-
     def send(self, clients: LoadClients) -> None:
         """Receive the replies that have arrived, and send a random request from each idle
         client."""
         clients.receive(0)
         clients.send(self._request)
 
-    def read(
-        self, keys: Iterable[str], nodes: Collection[str], record: Callable[[Operation], None]
-    ) -> None:
-        """Read each key through one of these nodes, and pass each completed read to `record`."""
-        waiting = deque(keys)
-        count = len(waiting)
-        self._begin_step()
+    def wait(self, clients: LoadClients, seconds: float) -> None:
+        """Let a fault last for `seconds`."""
+        self._nodes.stop_event.wait(seconds)
 
-        def request(client: LoadClient, now: int) -> Operation:
-            waiting.rotate(-1)  # a key gets its turn again, in case that this client hangs
-            return Operation(client.name, READ, waiting[-1], (), now)
+    def count_met(self, clients: LoadClients, victims: Collection[str]) -> int:
+        """Return the number of requests that a fault has met, right after it has begun."""
+        return clients.count_open()
 
-        def on_end(client: LoadClient, operation: Operation) -> None:
-            if operation.completed:
-                self.starting.discard(client.node)
-                record(operation)
-                if operation.key in waiting:
-                    waiting.remove(operation.key)
-
-        readers = [one for node in nodes for one in self._clients_of(node)]
-        for reader in readers:
-            reader.pause = 0.0
-        if len(self._cluster.servers) == 1:  # it may serve one connection at a time
-            readers = readers[-1:]
-        with LoadClients(readers, self._cluster.connect, on_end) as clients:
-            if not self._exchange(clients, request, waiting.__len__, self._timeout):
-                node, key = readers[0].node, min(waiting) if len(waiting) < count else ""
-                raise NoReply(node, READ, clients.last_errors.get(node, ""), key)
-
-    def can_write(self, key: str, seconds: float) -> bool:
-        """Try one write that is not recorded in the history, and return whether it succeeds within
-        `seconds`."""
+    def try_request(self, node: str, kind: str, key: str, seconds: float, *, once: bool) -> None:
+        """Send a request that is not recorded, `once` or until it succeeds. Raises NoReply if it
+        has not succeeded after `seconds`."""
         ended: list[Operation] = []
 
         def request(client: LoadClient, now: int) -> Operation:
-            return Operation(client.name, WRITE, key, "v0", now)
+            return Operation(client.name, kind, key, "v0" if kind == WRITE else (), now)
 
-        client = self._clients_of(next(iter(self._cluster.servers)))[0]
-        with LoadClients([client], self._cluster.connect, lambda _, one: ended.append(one)) as one:
-            self._exchange(one, request, lambda: int(not (ended or one.last_errors)), seconds)
-        return any(operation.completed for operation in ended)
+        def missing() -> int:
+            return int(not ((once and clients.last_errors) or any(one.completed for one in ended)))
+
+        client = self._clients_of(node)[:1]
+        with LoadClients(
+            client, self._cluster.connect, lambda _, one: ended.append(one)
+        ) as clients:
+            self._exchange(clients, request, missing, seconds)
+            if not any(one.completed for one in ended):
+                raise NoReply(node, kind, clients.last_errors.get(node), key)
+
+    def call_hook(self, name: str) -> Exception | None:
+        """Call `setup` of the user's file until it returns, or `check` once. Return the last error
+        if it has not succeeded within the timeout."""
+        client = LoadClient(name, self._client_nodes[0])
+
+        def has_returned() -> bool:
+            return bool(client.connection and client.connection.is_ready)
+
+        def missing() -> int:
+            return int(not (has_returned() or (name == CHECK and clients.last_errors)))
+
+        connect = partial(self._cluster.connect, hook=name)
+        with LoadClients([client], connect, self._record) as clients:
+            self._exchange(clients, lambda *_: None, missing, self._nodes.timeout)
+            if has_returned():
+                return None
+            return clients.last_errors.get(client.node, TimeoutError("the call did not return"))
 
     def _clients_of(self, node: str) -> list[LoadClient]:
         """Return new clients for one node.
@@ -199,37 +213,30 @@ class Load:
         clients = [LoadClient(f"{node}/{number + 1}", node, pause) for number in range(count)]
         for client in clients:
             client.request_timeout = partial(self._request_timeout, client is clients[0])
-            client.connect_timeout = self._call_timeout
+            client.connect_timeout = self._request_timeout(is_patient=True)
         clients[-1].only_reads = not is_alone
         return clients
 
     def _request_timeout(self, is_patient: bool) -> float:
+        call_timeout = self._nodes.timeout / CALLS_PER_TIMEOUT
         if is_patient:
-            return self._call_timeout
+            return call_timeout
         # It grows while a step lasts, in case that the nodes have become slower.
         step_nanos = monotonic_ns() - self._step_began
         latency = median(self._latencies or [0])
         seconds = max(HASTY_LATENCIES * latency, step_nanos * HASTY_SHARE) / 1e9
-        return min(self._call_timeout, max(HASTY_SECONDS_MIN, seconds))
-
-    def _request(self, client: LoadClient, now: int) -> Operation:
-        self.sent += 1
-        if client.only_reads:
-            return self._workload.recent_read(client.name, now)
-        return self._workload.request(client.name, now)
+        return min(call_timeout, max(HASTY_SECONDS_MIN, seconds))
 
     def _record(self, client: LoadClient, operation: Operation) -> None:
-        self._workload.record(operation)
+        """Count a request that has ended. Subclasses also record it."""
         if operation.returned is None:
             return
-        self.starting.discard(client.node)
+        self._nodes.starting.discard(client.node)
         if operation.kind == WRITE:
+            self.has_worked |= not self._cluster.workers
             self._latencies.append(operation.returned - operation.called)
-        if operation.called >= self._step_began:
-            if operation.kind == WRITE:
+            if operation.called >= self._step_began:
                 self._written[client.node].append(operation.key)
-            elif not client.only_reads:
-                self._unread.discard(operation.key)
 
     def _begin_step(self) -> None:
         self._step_began = monotonic_ns()
@@ -241,7 +248,7 @@ class Load:
     def _exchange(
         self,
         clients: LoadClients,
-        source: Callable[[LoadClient, int], Operation],
+        source: RequestSource,
         missing: Callable[[], int],
         timeout: float,
     ) -> bool:
@@ -252,13 +259,8 @@ class Load:
         """
         before, deadline = 0, 0.0
         while (count := missing()) > 0:
-            if self._stop_event.is_set():
-                raise RunEnded
-            for node, server in self._cluster.servers.items():
-                if not server.is_down and server.has_ended():
-                    if server.killed_at:
-                        return True
-                    raise NodeExited(node)
+            if not self._nodes.are_running():
+                return True
             if count != before:
                 before, deadline = count, monotonic() + timeout
             elif monotonic() > deadline:

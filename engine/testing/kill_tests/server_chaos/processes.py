@@ -39,6 +39,14 @@ def signal_descendants(parent: psutil.Process, number: int) -> None:
             process.send_signal(number)
 
 
+def terminate_children(parent: psutil.Process, signalled: set[psutil.Process]) -> None:
+    """Send SIGTERM to the children of a process that are not yet in `signalled`, and add them."""
+    with suppress(psutil.NoSuchProcess):
+        for child in set(parent.children()) - signalled:
+            signalled.add(child)
+            child.terminate()
+
+
 def _bound_sockets(protocol: str, state: str) -> Iterator[tuple[str, str, int]]:
     """Yield the name in /proc/PID/fd, the host and the port of each socket in a state."""
     for family, name in ((socket.AF_INET, protocol), (socket.AF_INET6, f"{protocol}6")):

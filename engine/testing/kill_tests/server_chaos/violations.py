@@ -8,11 +8,10 @@ from math import inf
 from engine.record import Record
 from engine.testing.kill_tests.server_chaos.faults import (
     CRASH_KINDS,
-    KILL,
-    POWER_LOSS,
-    TORN_WRITE,
     FaultEvent,
+    story_line,
 )
+from engine.testing.kill_tests.server_chaos.losses import cause_of_losses
 from engine.testing.kill_tests.server_chaos.workload import CAS, READ, WRITE, value_after
 from engine.verify.history import Operation
 from engine.verify.linearizable import KeyResult
@@ -22,15 +21,8 @@ LOST_WRITE, STALE_READ, DAMAGED_VALUE = "lost write", "stale read", "damaged val
 LOST_OR_STALE, WRONG_ORDER = "lost write or stale read", "wrong order"
 CLEAREST_FIRST = (LOST_WRITE, STALE_READ, DAMAGED_VALUE, LOST_OR_STALE, WRONG_ORDER)
 STORY_FAULTS_MAX = 6
-CAUSES_OF_LOSS = {
-    KILL: "the server replies before the write is in a file, or does not recover all of its files",
-    POWER_LOSS: "the server replies before the write is synced, or does not sync a new file or "
-    "its folder",
-    TORN_WRITE: "the server replies before the write is synced, or loses other records with a torn "
-    "one",
-}
-CAUSE_OF_DAMAGE = (
-    "the server does not recover from a torn write; --only pause,kill,power-loss leaves these out"
+CAUSE_IN_KILL = (
+    "the server replies before the write is in a file, or does not recover all of its files"
 )
 CAUSE_IN_FAILOVER = (
     "a write is acknowledged before a majority has it, or a node that lacks it takes over"
@@ -136,18 +128,19 @@ def likely_cause(first: WrongKey | None, faults: Sequence[FaultEvent], nodes: in
     """Return a sentence on the likely bug behind the violation `first`, or None if there is no good
     guess. If `first` is None, the guess is about a node that exited."""
     before = [faults[number - 1] for number in first.faults] if first else faults[-1:]
-    kinds = {fault.kind for fault in before if fault.changed_files} or {KILL}
+    losses = [loss for fault in before for loss in fault.losses]
     if first and first.kind == WRONG_ORDER and " cas " in first.what:
         return CAUSE_OF_WRONG_CAS
-    if first and not first.was_acknowledged and kinds == {KILL} and nodes > 1:
+    if first and not first.was_acknowledged and not losses and nodes > 1:
         return CAUSE_OF_EARLY_READ
     if first and first.kind == STALE_READ and nodes > 1:
         return CAUSE_OF_STALENESS
+    if losses:
+        return cause_of_losses(losses)
     if first and first.kind == LOST_WRITE:
-        if not any(fault.kind in CRASH_KINDS for fault in before):
-            return CAUSE_IN_FAILOVER
-        return CAUSES_OF_LOSS[kinds.pop()] if len(kinds) == 1 else None
-    return CAUSE_OF_DAMAGE if kinds == {TORN_WRITE} else None
+        has_crashed = any(fault.kind in CRASH_KINDS for fault in before)
+        return CAUSE_IN_KILL if has_crashed else CAUSE_IN_FAILOVER
+    return None
 
 
 def _kind(
@@ -197,17 +190,11 @@ def _story(
     """Return a line for each operation and fault, in the order of time."""
     events = [(one.returned or one.called, _event(one)) for one in operations]
     shown = faults if len(faults) <= STORY_FAULTS_MAX else faults[: STORY_FAULTS_MAX - 1]
-    for fault in shown:
-        seconds = (fault.until - fault.at) / 1e9
-        text = f"fault {fault.number}: {fault.kind} {fault.detail}"
-        if fault.nodes and seconds >= 0.005:
-            text += f", for {seconds:.2f} s"
-        if fault.changed_files:
-            text += f"; changed {', '.join(fault.changed_files)}"
-        events.append((fault.at, text))
     if rest := faults[len(shown) :]:
         events.append((rest[0].at, f"faults {rest[0].number} to {rest[-1].number}"))
-    return tuple(f"{(at - started_at) / 1e9:7.2f} s  {text}" for at, text in sorted(events))
+    lines = [(at, story_line(at - started_at, text)) for at, text in events]
+    lines += [(fault.at, fault.line(started_at)) for fault in shown]
+    return tuple(line for _, line in sorted(lines))
 
 
 def _event(operation: Operation) -> str:

@@ -1,0 +1,316 @@
+"""The workload of jobs, whose promise is that no accepted job is lost.
+
+`JobLoad` tests a set or a stream, in which a "job" is an item. `WorkerLoad` tests a system of
+workers, whose progress is measured in finished jobs instead of accepted ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from contextlib import AbstractContextManager, nullcontext
+from time import monotonic, monotonic_ns
+
+from engine.testing.kill_tests.server_chaos.clients import LoadClient, LoadClients, RequestSource
+from engine.testing.kill_tests.server_chaos.helper import NoVerdict
+from engine.testing.kill_tests.server_chaos.jobs import Jobs
+from engine.testing.kill_tests.server_chaos.load import (
+    FIRST_WRITES,
+    LAST_WRITES,
+    PAUSE_SECONDS,
+    Load,
+    NoReply,
+)
+from engine.testing.kill_tests.server_chaos.nodes import Nodes, RunEnded
+from engine.testing.kill_tests.server_chaos.workload import READ, WRITE
+from engine.verify.history import Operation
+
+QUIET_SECONDS = 1.0
+"""Time without a finished job after which the next fault follows, although some are missing."""
+WAIT_PARTS = 4
+"""Number of parts into which the wait for missing jobs is divided. The workers are restarted
+between them, since some look for abandoned jobs at their start and seldom afterwards."""
+BACKLOG_PER_WORKER, BACKLOG_MAX = 4, 256
+
+
+class JobLoad(Load):
+    """Submits jobs, and calls those lost that are still missing when none has finished for `wait`
+    seconds. It reports such a wait to `on_progress`."""
+
+    def __init__(self, nodes: Nodes, wait: float, on_progress: Callable[[str], None]) -> None:
+        super().__init__(nodes)
+        self._wait, self._on_progress = wait, on_progress
+        self.jobs = Jobs(self._prefix, self._client_nodes)
+        self.waited = 0.0
+        """The longest wait for a missing job, in seconds."""
+        self.restarts = 0
+        """The number of times that the workers were restarted during such waits."""
+        self.is_lost = False
+
+    def begin(self) -> None:
+        self._submit(FIRST_WRITES)
+        self._await_first_jobs()
+
+    def check_after_fault(self) -> None:
+        self._await_jobs(QUIET_SECONDS)
+        self.jobs.blame(len(self._nodes.faults))
+
+    def check_after_kind(self) -> None:
+        """Wait for all missing jobs, so that a loss is blamed on the right kind of fault."""
+        self._await_jobs(QUIET_SECONDS)
+        if not self.jobs.missing:
+            return
+        self._on_progress(f"waiting up to {self._wait:g} s for {len(self.jobs.missing)} jobs")
+        began = since = monotonic()
+        part, fewest = 0, len(self.jobs.missing)
+        try:
+            while self.jobs.missing and part < WAIT_PARTS:
+                self.jobs.blame(len(self._nodes.faults))
+                if part:
+                    self._restart_workers()
+                part += 1
+                self._await_jobs(since + self._wait * part / WAIT_PARTS - monotonic(), fewest)
+                if len(self.jobs.missing) < fewest:
+                    part, fewest, since = 0, len(self.jobs.missing), monotonic()
+        finally:
+            self.waited = max(self.waited, monotonic() - began)
+        if self.jobs.missing:
+            self._nodes.require_steady()
+            self.jobs.blame(len(self._nodes.faults))
+            self.is_lost = True
+            raise RunEnded
+
+    def check_all(self) -> None:
+        self._submit(LAST_WRITES)
+        self.check_after_kind()
+
+    def violation(self) -> str:
+        if not self.is_lost:
+            return ""
+        number, jobs = next(iter(self.jobs.by_fault().items()))
+        return (
+            f"lost job: {len(self.jobs.missing)} of {len(self.jobs.accepted)} accepted jobs did "
+            f"not finish; the first, {jobs[0]}, was met by {self._nodes.faults[number - 1]}"
+        )
+
+    def await_reply(self, node: str) -> None:
+        listed: list[Operation] = []
+
+        def missing() -> int:
+            return int(not any(one.completed for one in listed))
+
+        with LoadClients(
+            [self._lister(node)], self._cluster.connect, lambda _, one: listed.append(one)
+        ) as clients:
+            if not self._exchange(clients, self._listing, missing, self._nodes.timeout):
+                raise NoReply(node, READ, clients.last_errors.get(node))
+
+    def finds_data(self) -> bool:
+        recorded, self.jobs = self.jobs, Jobs(self._prefix, self._client_nodes)
+        try:
+            self._await_jobs(0)
+            return any(map(self.jobs.runs, recorded.accepted))
+        finally:
+            self.jobs = recorded
+
+    def _restart_workers(self) -> None:
+        """A set or a stream has no workers."""
+
+    def _submit(self, count: int) -> None:
+        with self.clients() as clients:
+            self.write(clients, count)
+
+    def _await_first_jobs(self) -> None:
+        """Raise NoVerdict unless all jobs finish, and are still listed a second time."""
+        for hint in "list each job under the name that submit got", "not remove what it lists":
+            self._await_jobs(self._nodes.timeout)
+            if self.jobs.missing:
+                listed = next((job for one in self.jobs.listings.values() for job in one), None)
+                has = "lists nothing" if listed is None else f"lists {listed!r:.60}"
+                raise NoVerdict(
+                    f"{min(self.jobs.missing)} did not finish within {self._nodes.timeout:g} s "
+                    f"before any fault, and finished() {has}: it must {hint}"
+                )
+
+    def _await_jobs(self, seconds: float, fewer_than: int = 1) -> None:
+        """Wait until fewer than `fewer_than` jobs are missing, or none has finished for `seconds`.
+        The result rests on new listings of all nodes."""
+        fewest = len(self.jobs.accepted)
+
+        def missing() -> int:
+            nonlocal fewest
+            fewest = min(fewest, len(self.jobs.missing))  # a result may come and go
+            return 0 if len(self.jobs.missing) < fewer_than else fewest + 1
+
+        with self._listers() as clients:
+            self._list(clients)
+            if not self._exchange(clients, self._listing, missing, seconds):
+                self._list(clients)
+
+    def _list(self, clients: LoadClients) -> None:
+        """Wait for a new listing of each node."""
+        since = monotonic_ns()
+
+        def silent() -> list[str]:
+            return [node for node, at in self.jobs.listed_at.items() if at < since]
+
+        if not self._exchange(clients, self._listing, lambda: len(silent()), self._nodes.timeout):
+            raise NoReply(silent()[0], READ, clients.last_errors.get(silent()[0]))
+
+    def _listers(self) -> AbstractContextManager[LoadClients]:
+        listers = [*map(self._lister, self._client_nodes)]
+        return LoadClients(listers, self._cluster.connect, self._record)
+
+    def _lister(self, node: str) -> LoadClient:
+        client = self._patient_client(node)
+        client.only_reads, client.pause = True, PAUSE_SECONDS
+        return client
+
+    def _patient_client(self, node: str) -> LoadClient:
+        return super()._clients_of(node)[0]
+
+    def _clients_of(self, node: str) -> list[LoadClient]:
+        return [client for client in super()._clients_of(node) if not client.only_reads]
+
+    def _listing(self, client: LoadClient, now: int) -> Operation | None:
+        return Operation(client.name, READ, "", (), now) if client.only_reads else None
+
+    def _request(self, client: LoadClient, now: int) -> Operation | None:
+        self.sent += 1
+        return Operation(client.name, WRITE, self.jobs.new_job(now), None, now)
+
+    def _record(self, client: LoadClient, operation: Operation) -> None:
+        super()._record(client, operation)
+        if operation.completed and operation.kind == READ:
+            self.jobs.record_listing(client.node, operation.result, operation.called)
+        elif operation.completed:
+            self.jobs.accept(operation.key)
+
+
+class WorkerLoad(JobLoad):
+    """Keeps a backlog of jobs before each fault, so that the workers hold some, and lets it drain
+    afterwards, so that a missing job belongs to that fault.
+
+    `stop_workers` ends the workers by a kind of fault that the user has requested. Without it they
+    are not restarted while jobs are missing.
+    """
+
+    def __init__(
+        self,
+        nodes: Nodes,
+        wait: float,
+        on_progress: Callable[[str], None],
+        stop_workers: Callable[[list[str]], object] | None,
+    ) -> None:
+        super().__init__(nodes, wait, on_progress)
+        self._stop_workers = stop_workers
+        self._backlog = BACKLOG_PER_WORKER * len(self._cluster.workers)
+        self._quiet_seconds = self._start_seconds = QUIET_SECONDS
+        self._active_at = 0.0
+        """The time at which a job was last sent or seen to finish."""
+        # The clients are kept, since libraries for jobs take long to start.
+        submitters = [*map(self._patient_client, self._client_nodes)]
+        for client in submitters:
+            client.pause = 0.0
+        clients = [*submitters, *map(self._lister, self._client_nodes)]
+        self._clients = LoadClients(clients, self._cluster.connect, self._record)
+
+    def close(self) -> None:
+        self._clients.close()
+
+    def clients(self) -> AbstractContextManager[LoadClients]:
+        return nullcontext(self._clients)
+
+    _listers = clients
+
+    def begin(self) -> None:
+        if self._nodes.others(self._cluster.workers):  # the workers need their broker
+            self._submit(FIRST_WRITES)
+        began = monotonic()
+        self._nodes.start(self._cluster.workers)
+        super().begin()
+        self._start_seconds, began = monotonic() - began, monotonic()
+        self._submit(1)
+        self._await_first_jobs()
+        self._quiet_seconds = max(QUIET_SECONDS, 3 * (monotonic() - began))
+        self.has_worked = True
+
+    def check_after_fault(self) -> None:
+        self._await_progress(1, self._trickle)
+        self._await_jobs(self._quiet_seconds)
+        self.jobs.blame(len(self._nodes.faults))
+
+    def write(self, clients: LoadClients, count: int) -> None:
+        """Keep up the backlog until `count` jobs have finished, or fewer if they are slow."""
+        self._await_progress(count, self._request)
+        self.send(clients)
+
+    def wait(self, clients: LoadClients, seconds: float) -> None:
+        self._exchange(clients, self._request, lambda: 1, seconds)
+
+    def count_met(self, clients: LoadClients, victims: Collection[str]) -> int:
+        since, unfinished = monotonic_ns(), set(self.jobs.missing).difference(self.jobs.met)
+        if set(victims).isdisjoint(self._client_nodes):
+
+            def stale() -> int:
+                return sum(at < since for at in self.jobs.listed_at.values())
+
+            self._exchange(clients, self._listing, stale, self._request_timeout(is_patient=True))
+        return len(unfinished & self.jobs.missing)
+
+    def _submit(self, count: int) -> None:
+        goal = len(self.jobs.accepted) + count
+
+        def request(client: LoadClient, now: int) -> Operation | None:
+            return None if client.only_reads or not missing() else self._new_job(client, now)
+
+        def missing() -> int:
+            return max(0, goal - len(self.jobs.accepted))
+
+        if not self._exchange(self._clients, request, missing, self._nodes.timeout):
+            node = self._client_nodes[0]
+            raise NoReply(node, WRITE, self._clients.last_errors.get(node))
+
+    def _await_progress(self, count: int, source: RequestSource) -> None:
+        before, enough_at = self.jobs.count_finished(), monotonic() + QUIET_SECONDS
+
+        def missing() -> int:
+            needed = count if monotonic() < enough_at else 1
+            return max(0, before + needed - self.jobs.count_finished())
+
+        if not self._exchange(self._clients, source, missing, self._nodes.timeout):
+            self._submit(1)
+            self.check_after_kind()
+
+    def _restart_workers(self) -> None:
+        # A restart must leave the workers enough time to start and to finish a job.
+        if (
+            self._stop_workers
+            and self._wait / WAIT_PARTS > self._start_seconds + self._quiet_seconds
+        ):
+            self.restarts += 1
+            self._stop_workers(self._cluster.workers)
+            self._nodes.start(self._cluster.workers, why="to look for the missing jobs")
+
+    def _request(self, client: LoadClient, now: int) -> Operation | None:
+        if not client.only_reads and len(self.jobs.missing) - len(self.jobs.met) < self._backlog:
+            return self._new_job(client, now)
+        return self._trickle(client, now)
+
+    def _trickle(self, client: LoadClient, now: int) -> Operation | None:
+        """Return a job only if nothing else happens, since a victim may hold the whole backlog."""
+        if client.only_reads:
+            return self._listing(client, now)
+        is_idle = not self.jobs.missing or monotonic() > self._active_at + self._quiet_seconds
+        return self._new_job(client, now) if is_idle else None
+
+    def _new_job(self, client: LoadClient, now: int) -> Operation | None:
+        self._active_at = monotonic()
+        return super()._request(client, now)
+
+    def _record(self, client: LoadClient, operation: Operation) -> None:
+        before = self.jobs.count_finished()
+        super()._record(client, operation)
+        if (finished := self.jobs.count_finished() - before) > 0:
+            self._active_at = monotonic()
+        if 2 * finished > self._backlog:  # the workers may have run out of jobs
+            self._backlog = min(BACKLOG_MAX, 2 * self._backlog)

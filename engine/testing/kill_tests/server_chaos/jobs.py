@@ -1,0 +1,94 @@
+"""Records which jobs were accepted, which have finished, and which fault met the others. No I/O."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Sequence
+
+from engine.testing.kill_tests.server_chaos.faults import (
+    CRASH_KINDS,
+    KILL,
+    TERMINATE,
+    FaultEvent,
+)
+from engine.testing.kill_tests.server_chaos.losses import cause_of_losses
+from engine.testing.kill_tests.server_chaos.violations import CAUSE_IN_FAILOVER, CAUSE_IN_KILL
+
+CAUSES = {
+    KILL: "a job is acknowledged before it has finished, or a dead worker's jobs do not return",
+    TERMINATE: "a worker that gets SIGTERM neither finishes nor returns the jobs that it holds",
+}
+CAUSE_IN_DELAY = "a job is dropped when a connection fails or a call times out"
+CAUSE_IN_BROKER = "the broker accepts a job before it has stored it, or the results are not stored"
+
+
+class Jobs:
+    """The jobs of a run, whose names begin with `prefix`.
+
+    A job counts as finished while the latest listing of each of `nodes` has it. So it is missing
+    again if its result vanishes.
+    """
+
+    def __init__(self, prefix: str, nodes: Collection[str]) -> None:
+        self._prefix = prefix
+        self.submitted: dict[str, int] = {}
+        """The time at which each job was sent."""
+        self.accepted: set[str] = set()
+        self.missing: set[str] = set()
+        """The accepted jobs that have not finished."""
+        self.met: dict[str, int] = {}
+        """For a missing job, the number of the fault since which it has been missing."""
+        self.listings = {node: Counter[str]() for node in nodes}
+        self.listed_at = dict.fromkeys(nodes, 0)
+        """The time at which the latest listing of each node was requested."""
+
+    def new_job(self, now: int) -> str:
+        self.submitted[job := f"{self._prefix}job{len(self.submitted) + 1}"] = now
+        return job
+
+    def accept(self, job: str) -> None:
+        self.accepted.add(job)
+        if not all(job in listing for listing in self.listings.values()):
+            self.missing.add(job)
+
+    def record_listing(self, node: str, jobs: Sequence[str], requested_at: int) -> None:
+        self.listings[node], self.listed_at[node] = Counter(jobs), requested_at
+        lacking = (self.accepted.difference(listing) for listing in self.listings.values())
+        self.missing = set[str]().union(*lacking)
+        self.met = {job: fault for job, fault in self.met.items() if job in self.missing}
+
+    def blame(self, fault: int) -> None:
+        """Attribute the missing jobs to this fault, unless an earlier one has met them."""
+        self.met = dict.fromkeys(self.missing, fault) | self.met
+
+    def count_finished(self) -> int:
+        return len(self.accepted) - len(self.missing)
+
+    def runs(self, job: str) -> int:
+        return max(listing[job] for listing in self.listings.values())
+
+    def by_fault(self) -> dict[int, list[str]]:
+        """Return the missing jobs that each fault has met, in the order of time."""
+        jobs = defaultdict(list)
+        for job in sorted(self.met, key=self.submitted.__getitem__):
+            jobs[self.met[job]].append(job)
+        return dict(sorted(jobs.items()))
+
+    def rows(self) -> Iterator[dict[str, object]]:
+        """Yield what is known of each job."""
+        for job, at in self.submitted.items():
+            row = {"job": job, "submitted": at, "accepted": job in self.accepted}
+            yield row | {"runs": self.runs(job), "fault": self.met.get(job)}
+
+
+def cause_of_lost_jobs(fault: FaultEvent, workers: Collection[str]) -> str:
+    """Return a sentence on the likely bug if `fault` has met a job that is lost."""
+    if fault.losses:
+        return cause_of_losses(fault.losses)
+    if not workers:
+        return CAUSE_IN_KILL if fault.kind in CRASH_KINDS else CAUSE_IN_FAILOVER
+    if fault.kind not in CRASH_KINDS:
+        return CAUSE_IN_DELAY
+    if fault.nodes[0] not in workers:
+        return CAUSE_IN_BROKER
+    return CAUSES.get(fault.kind, CAUSES[KILL])
