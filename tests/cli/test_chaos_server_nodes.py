@@ -40,6 +40,7 @@ pytestmark = [
 POWER_LOSS = "power-loss"
 NODE = """
 import ctypes, os, signal, sys
+start = os.open(".", os.O_RDONLY)
 os.chdir(sys.argv[1])
 libc, L = ctypes.CDLL(None), ctypes.c_long
 def write(name, data=b"new", syncs=False):
@@ -180,9 +181,10 @@ REPLACE_FOLDER = "os.rename(here := os.getcwd(), f'{here}2'); os.rename(f'{here}
     ids=["blind", "incomplete"],
 )
 def test_node_runs_on_without_its_recording(code, problem, new_node) -> None:
-    node = new_node(f"{code}\nwrite('old')")
+    node = new_node(f"write('../starts')\n{code}\nwrite('old')")
     for count in (1, 2):
         node.start(AFTER_WRITE)
+        assert (node.folder / "../starts").read_text() == "new" * count
         assert problem in node.server.recording_problem
         node.server.send_signal(signal.SIGSTOP)
         node.server.kill()
@@ -295,11 +297,12 @@ open({script.name!r}).close()
 os.rename(tempfile.mkstemp()[1], "moved")
 os.fsync(os.open(".", os.O_RDONLY))
 write("old")
-write(f"/proc/{{os.getppid()}}/cwd/starts")
+write(relative := f"/proc/self/fd/{{start}}/new")
+os.rename(relative, {home!r} + "/renamed")
 """
         node = Node(cleanup, code)
         assert node.folder.is_relative_to(Path(home).resolve())
         for _ in range(2):
             assert node.crash(POWER_LOSS, 0) == [("old", DATA, True)]
         assert node.files() == {"moved": b"", "old": b"old"}
-        assert Path(home, "starts").read_text() == "newnew"
+        assert Path(home, "renamed").read_text() == "new"
