@@ -8,7 +8,8 @@ from argparse import Namespace
 
 from engine.errors import UsageError
 from engine.storage.result_file import ResultFile
-from engine.terminal import can_redraw, command_line, quote, redraw_line
+from engine.terminal import command_line, quote
+from engine.testing.crash.progress import Progress
 from engine.testing.crash.settings import (
     FAILURE_KINDS,
     KINDS,
@@ -17,11 +18,12 @@ from engine.testing.crash.settings import (
     CrashSettings,
     shell_command,
 )
+from engine.testing.crash.stopping import Stopper
 from engine.testing.fault_report import EvidenceFolder
 from engine_cmd.flags import Parser, int_between, non_negative_int, seconds
 from engine_cmd.instruments.arguments import require_program, words_of
 from engine_cmd.instruments.reporting import evidence_flag, print_report, repeat_command
-from engine_cmd.instruments.verdicts import StoppedBySignal, run_check, stop_on_signals
+from engine_cmd.instruments.verdicts import run_check, stop_on_signals
 
 EXAMPLES = """\
 examples:
@@ -34,7 +36,8 @@ The program and the check see a copy of the folder at the folder's own path. The
 check gets on stdin what the program had printed before the crash, and finds the
 program's exit code in ENGINE_CRASH_EXIT_CODE. --failures runs the program many
 times, so whatever it does outside the folder is repeated. The exit code is 0
-for ok, 1 for failed, and 5 for undecided.
+for ok, 1 for failed, and 5 for undecided. After Ctrl-C or SIGTERM the test
+reports its findings; without any, the exit code is 128 plus the signal.
 """
 
 
@@ -59,7 +62,8 @@ def _parser() -> Parser:
     )
     help_text = (
         "shell command that must succeed in each state that a crash can leave (default: run the "
-        "program again there, and compare the files with those of a run without a crash)"
+        "program again there, compare the files with those of a run without a crash, and require "
+        "that the crash leaves existing files whole)"
     )
     parser.option("--check", "COMMAND", help_text)
     parser.repeatable(
@@ -70,6 +74,9 @@ def _parser() -> Parser:
     kinds = ",".join(KINDS)
     parser.option(
         "--only", "KINDS", f"simulate only these kinds of crashes (default: {kinds})", default=kinds
+    )
+    parser.flag(
+        "--keep-names", "let a power loss lose only data, never a creation, rename or removal"
     )
     failures = ",".join(FAILURE_KINDS)
     help_text = (
@@ -83,6 +90,8 @@ def _parser() -> Parser:
         f"with more than N states, check only a sample (default: {STATES_MAX})",
     )
     parser.option("--max-states", "N", help_text, type=count, default=STATES_MAX)
+    help_text = "begin no check or run after S seconds, and judge that sample (default: never)"
+    parser.option("--seconds", "S", help_text, type=seconds)
     help_text = "seed for choosing the sample of states and the torn sectors (default: 0)"
     parser.option("--seed", "N", help_text, type=non_negative_int, default=0)
     help_text = "number of checks that run at the same time (default: one for each core)"
@@ -112,6 +121,8 @@ def _parser() -> Parser:
 
 
 def _crash(argv: list[str]) -> int:
+    stopper = Stopper()
+    signals = stop_on_signals(stopper.request)
     end = argv.index("--") if "--" in argv else len(argv)
     parser, command = _parser(), argv[end + 1 :]
     if "--" not in argv and len(argv) > 1:
@@ -125,15 +136,9 @@ def _crash(argv: list[str]) -> int:
     settings = _settings(flags, command)
     from engine.testing.crash.runner import run_crash_test
 
-    def stop() -> None:
-        raise StoppedBySignal(signals[0])
-
-    signals = stop_on_signals(stop)
-    try:
-        with _evidence(flags, settings.folder) as evidence:
-            report = run_crash_test(settings, evidence, lambda n: _show(f"{n:,} states checked"))
-    finally:
-        _show("")
+    progress = Progress()
+    with _evidence(flags, settings.folder) as evidence, progress.shown():
+        report = run_crash_test(settings, evidence, stopper, progress)
     if flags.replay and not flags.evidence:  # the verdict names the state
         report.evidence = ""
     result = report.fault_report(repeat_command(parser, argv), command=command)
@@ -142,7 +147,7 @@ def _crash(argv: list[str]) -> int:
         from engine.testing.crash.page import render_page
 
         page.write(render_page(report, command_line(command)))
-    return code
+    return 128 + signals[0] if signals and report.verdict == "undecided" else code
 
 
 def _page_file(flags: Namespace, command: list[str]) -> ResultFile:
@@ -193,9 +198,6 @@ def _settings(flags: Namespace, command: list[str]) -> CrashSettings:
         flags.replay,
         () if flags.failures is None else flags.failures.split(","),
         flags.max_runs or RUNS_MAX,
+        keep_names=flags.keep_names,
+        seconds=flags.seconds or 0,
     )
-
-
-def _show(progress: str) -> None:
-    if can_redraw():
-        redraw_line(progress)

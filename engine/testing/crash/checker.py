@@ -1,16 +1,18 @@
 """Runs the user's check in each state that a crash can leave.
 
 If the user gave no check, the program itself runs again, and its result is compared with that of a
-run without a crash.
+run without a crash. The crash must also leave the existing files whole.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from math import inf
 from typing import Any
 
 from engine.testing.crash.check_input import CheckInput
+from engine.testing.crash.existing_files import ExistingFiles
 from engine.testing.crash.report import CrashReport
 from engine.testing.crash.sandbox import CheckOutcome
 from engine.testing.crash.sandbox_pool import Request, SandboxPool
@@ -22,6 +24,8 @@ crash."""
 SLOW_SECONDS, SLOW_FACTOR = 3, 5
 """A check that runs in parallel with others is stopped after `SLOW_SECONDS` plus `SLOW_FACTOR`
 times its usual duration. It is then repeated alone, with the full timeout."""
+BEFORE_RERUN = -1
+"""The digest of an outcome whose difference was found in the crash state itself. No hash is -1."""
 
 
 class Checker:
@@ -31,9 +35,26 @@ class Checker:
     def __init__(self, report: CrashReport, tree: Tree, pool: SandboxPool) -> None:
         self._report, self._settings, self._tree, self._pool = report, report.settings, tree, pool
         self.subject = "the check" if self._settings.check else "the next run"
-        self.timeout = self._slow = self._settings.timeout or inf
+        self.timeout = self._slow = min(
+            self._settings.timeout or inf, self._settings.seconds or inf
+        )
         self.has_hung = False
         """True once a check has timed out while it ran alone, which ends the test."""
+        self.deadline = inf
+        """Time on the monotonic clock after which no further state or run is begun."""
+        self._existing: ExistingFiles | None = None
+
+    @property
+    def is_late(self) -> bool:
+        return time.monotonic() >= self.deadline
+
+    @property
+    def must_stop(self) -> bool:
+        return self.has_hung or self.is_late
+
+    @property
+    def is_parallel(self) -> bool:
+        return self._pool.workers > 1
 
     def calibrate(self, first: CheckInput, last: CheckInput) -> None:
         """Run the check on the folder as it is before and after a run without a crash, and derive
@@ -66,6 +87,9 @@ class Checker:
         slowest = max(before.seconds, after.seconds)
         self.timeout = self.timeout_for(slowest)
         self._slow = min(self.timeout, SLOW_SECONDS + SLOW_FACTOR * slowest)
+        if not self._settings.check:
+            operations = self._report.operations
+            self._existing = ExistingFiles(self._tree, operations, last.state, self._settings)
 
     def timeout_for(self, usual_seconds: float) -> float:
         return self._settings.timeout or TIMEOUT_SECONDS + TIMEOUT_FACTOR * usual_seconds
@@ -91,13 +115,12 @@ class Checker:
                 if (outcome := CheckOutcome(*result)).exit_code is None:
                     slow.append(number)
                 else:
-                    del running[number]
-                    yield number, outcome
+                    yield number, self._with_damage(running.pop(number), outcome)
             if not slow:
                 return
             for number in sorted(slow):
                 yield number, self.check_alone(running.pop(number))
-                if self.has_hung:
+                if self.must_stop:
                     return
             if self._slow == self.timeout:
                 self.go_one_at_a_time()
@@ -105,9 +128,19 @@ class Checker:
             slow.clear()
 
     def check_alone(self, one: CheckInput) -> CheckOutcome:
-        """Check one state with the full timeout, while no other check runs."""
-        outcome = CheckOutcome(*self._pool.call(*self._request(one, self.timeout)))
+        """Check one state while no other check runs. It has the full timeout, unless a check has
+        already hung."""
+        timeout = self._slow if self.has_hung else self.timeout
+        outcome = CheckOutcome(*self._pool.call(*self._request(one, timeout)))
         self.has_hung |= outcome.exit_code is None
+        return self._with_damage(one, outcome)
+
+    def _with_damage(self, one: CheckInput, outcome: CheckOutcome) -> CheckOutcome:
+        """Return a failure in place of a good outcome if the state has a damaged file."""
+        if self._existing is None or self.fails(outcome):
+            return outcome
+        if damage := self._existing.damage(one.state):
+            return outcome._replace(exit_code=0, difference=damage, folder_digest=BEFORE_RERUN)
         return outcome
 
     def fails_again(self, one: CheckInput, outcome: CheckOutcome) -> bool:
@@ -122,7 +155,7 @@ class Checker:
 
     def go_one_at_a_time(self) -> bool:
         """Stop running checks in parallel. Return whether they ran in parallel until now."""
-        if self._pool.workers > 1:
+        if self.is_parallel:
             self._report.notes.append(
                 f"{self.subject} failed beside others and passed alone, so it ran one at a time"
             )
@@ -147,11 +180,14 @@ class Checker:
     def problem(self, outcome: CheckOutcome, subject: str = "") -> str:
         subject = subject or self.subject
         if (code := outcome.exit_code) is None:
-            return f"{subject} did not end within {self.timeout:.3g} s"
+            limit = self._slow if outcome.seconds < self.timeout else self.timeout
+            return f"{subject} did not end within {limit:.3g} s"
         if code < 0:
             return f"{subject} was ended by signal {-code}"
         if code:
             return f"{subject} exited with code {code}"
+        if outcome.folder_digest == BEFORE_RERUN:
+            return f"until {subject}, {outcome.difference}"
         return f"after {subject}, {outcome.difference}"
 
     def _request(self, one: CheckInput, timeout: float) -> Request:

@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
+from itertools import batched
 from random import Random
 
 from engine.record import Record
@@ -31,6 +32,9 @@ data is simulated. The same limit applies to unsynced changes of names. One rand
 change is tried too."""
 RANDOM_TEARS = 2
 CRASHES_PER_POINT_MAX = 53
+HELD_ITEMS_MAX = 1 << 21
+"""Number of files and changed pages in the states that are kept in memory. Further states are built
+again, in batches of that size."""
 
 
 class Crash(Record):
@@ -52,6 +56,12 @@ class Crash(Record):
     first lost one."""
     damaged: int = 0
     """Number of the first operation on the file `node` that the crash tears or loses."""
+    loses_names: bool = False
+    """Whether the crash undoes a creation, a rename or a removal."""
+
+    @property
+    def loses_data(self) -> bool:
+        return self.kind in (POWER_LOSS, TORN) and bool(self.node or not self.lost_from)
 
     @property
     def cuts_write(self) -> bool:
@@ -104,22 +114,52 @@ class CrashStates:
         self.digests: dict[int, int] = {}
         """Hash of the folder's contents for each state that has been generated so far, by state
         number."""
+        self.crashes: dict[int, Crash] = {}
+        """The first crash that leaves each state, by state number."""
         self.is_complete = False
+        self._points = self._points_by_priority()
+        self._items_max = 1
+        self._held: dict[Crash, State] = {}
 
-    def distinct(self) -> Iterator[tuple[int, Crash, State]]:
-        """Yield (number, crash, state) for up to `max_states` distinct states. With a check
-        command, equal files with different printed output count as different states."""
-        self.numbers, self.digests, self.is_complete = {}, {}, False
+    def plan(self) -> dict[int, Crash]:
+        """Number up to `max_states` distinct states, and return `crashes`. With a check command,
+        equal files with different printed output count as different states."""
         seen: dict[object, int] = {}
         for crash, state in self._candidates():
             printed = None if self._settings.check is None else crash.printed
             key = digest(state), printed
             if (is_new := key not in seen) and len(seen) == self._settings.max_states:
-                return
+                break
             number = self.numbers[crash] = seen.setdefault(key, len(seen) + 1)
             if is_new:
-                self.digests[number] = key[0]
-                yield number, crash, state
+                self.digests[number], self.crashes[number] = key[0], crash
+                old = self.tree.contents
+                pages = sum(len(of.pages) for n, _, of in state.values() if of is not old.get(n))
+                self._items_max = max(self._items_max, len(state) + pages)
+                if number * self._items_max <= HELD_ITEMS_MAX:
+                    self._held[crash] = state
+        return self.crashes
+
+    def in_fair_order(self, skipped: Container[int]) -> Iterator[tuple[int, State]]:
+        """Yield (number, state) for the planned states, so that any prefix is a fair sample.
+
+        The kinds of crashes take turns, and so do the operations within each kind. A loss comes
+        after the kill at the same operation, without which its cause would be unclear.
+        """
+        by_kind = defaultdict[str, dict[int, list[int]]](dict)
+        for number, crash in self.crashes.items():
+            by_kind[crash.kind].setdefault(crash.point, []).append(number)
+        queues = (_in_turns(of[p] for p in self._points if p in of) for of in by_kind.values())
+        order: list[int] = []
+        for number in _in_turns(queues):
+            point = self.crashes[number].point
+            order += self.numbers.get(Crash(point, self._printed[point], KILL), number), number
+        order = [number for number in dict.fromkeys(order) if number not in skipped]
+        size = max(1, HELD_ITEMS_MAX // self._items_max)
+        for batch in batched(order, size, strict=False):
+            states = self._states_of([self.crashes[number] for number in batch])
+            for number in batch:
+                yield number, states.pop(self.crashes[number])
 
     def _candidates(self) -> Iterator[tuple[Crash, State]]:
         """Yield simulated crashes, each with the folder contents that it leaves. The most useful
@@ -131,7 +171,7 @@ class CrashStates:
         per operation, so that batch can cover more operations.
         """
         limit, only = self._settings.max_states, self._settings.only
-        points, visited = self._points_by_priority()[: 2 * limit], 0
+        points, visited = self._points[: 2 * limit], 0
         if len(points) * CRASHES_PER_POINT_MAX > limit:
             cuts = sum(1 for p in points[: limit // 3] if p and _cut_offset(self.operations[p - 1]))
             yield from self._round(points[: (limit - cuts) // 3], [KILL])
@@ -143,15 +183,27 @@ class CrashStates:
             each = (len(self.digests) - kills) // visited + 2
         self.is_complete = len(points) > len(self.operations)
 
-    def _round(self, points: list[int], only: Sequence[str]) -> Iterator[tuple[Crash, State]]:
+    def _round(self, points: Iterable[int], only: Sequence[str]) -> Iterator[tuple[Crash, State]]:
         replay = Replay(self.tree, self.operations)
         for point in sorted(points):
             replay.advance(point)
+            if self._settings.keep_names:
+                replay.unsynced_names.clear()
             yield from self._crashes(replay, only)
 
     def state_of(self, crash: Crash) -> State:
-        crashes = self._round([crash.point], self._settings.only)
-        return next(state for one, state in crashes if one == crash)
+        return self._states_of([crash])[crash]
+
+    def _states_of(self, crashes: Sequence[Crash]) -> dict[Crash, State]:
+        states = {crash: self._held[crash] for crash in crashes if crash in self._held}
+        if not (wanted := {*crashes} - states.keys()):
+            return states
+        for crash, state in self._round({one.point for one in wanted}, self._settings.only):
+            if crash in wanted:
+                states[crash] = state
+                if len(states) == len(crashes):
+                    break
+        return states
 
     def _points_by_priority(self) -> list[int]:
         """Return the numbers of all operations after which a crash can happen, in the order for
@@ -207,17 +259,25 @@ class CrashStates:
                 indexes.append(0)  # all unsynced changes of names are lost
             for index in indexes:
                 effect = f"unsynced changes of names are lost from operation {names[index]} on"
-                crash = Crash(point, printed, POWER_LOSS, effect, 0, names[index])
+                crash = Crash(point, printed, POWER_LOSS, effect, 0, names[index], loses_names=True)
                 yield crash, replay.state(len(names) - index)
             if len(nodes) > 1:
                 crash = Crash(point, printed, POWER_LOSS, "all unsynced data is lost")
                 yield crash, replay.state(0, lambda _: ALL_LOST)
             if names and replay.unsynced_data:
-                crash = Crash(point, printed, POWER_LOSS, "all unsynced data and names are lost")
+                effect = "all unsynced data and names are lost"
+                crash = Crash(point, printed, POWER_LOSS, effect, loses_names=True)
                 yield crash, replay.lost_state()
         for draw in range(RANDOM_TEARS if TORN in only and nodes else 0):
             effect = f"random sectors of all unsynced data are lost (draw {draw + 1})"
-            yield Crash(point, printed, TORN, effect), replay.torn_state(rng)
+            state = replay.torn_state(rng)
+            if loses_names := _names(state) != _names(whole):
+                effect += ", and changes of names"
+            yield Crash(point, printed, TORN, effect, loses_names=loses_names), state
+
+
+def _names(state: State) -> dict[str, int]:
+    return {path: node for path, (node, *_) in state.items()}
 
 
 def _cut_offset(operation: FileOperation) -> int:

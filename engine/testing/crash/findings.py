@@ -13,7 +13,7 @@ from collections.abc import Mapping
 
 from engine.testing.chaos.power_loss.journal import CUT, SYNC, WRITE
 from engine.testing.crash.crash_states import Crash, CrashStates, pattern_of, site_of
-from engine.testing.crash.settings import KILL, TORN
+from engine.testing.crash.settings import KILL, KINDS, POWER_LOSS, TORN
 from engine.testing.crash.tree import NEW
 
 REPLACE = "write a temporary file, flush and fsync it, rename it, and fsync the folder"
@@ -89,11 +89,11 @@ CAUSES = {
     ),
     "damaged-by-error": (
         "an error on {path} leaves the folder inconsistent",
-        "rename a temporary file only after success, not in `finally`; undo an incomplete append",
+        "replace the old data only by a rename, and only after success; undo an incomplete append",
     ),
     "damaged-by-signal": (
         "a signal during the work on {path} leaves the folder inconsistent",
-        "commit only after success, not in `finally`, `trap` or a handler of exit",
+        "keep the old data until the new is complete, also while the program exits early",
     ),
 }
 """The explanation and the cure for each cause."""
@@ -105,6 +105,16 @@ CURES_FOR_MAPPINGS = {
 NAME_IS_USUALLY_KEPT = (
     "unlikely on ext4, XFS and btrfs: in tests there, fsync of a new file also kept its name"
 )
+FILE_SYSTEMS = {
+    "kill": "a kill does this on any file system",
+    "data": "ext4, XFS and btrfs all lose unsynced data",
+    "renamed": "XFS can show this; ext4 by default avoids it if the rename replaces a file",
+    "torn": "ext4 and XFS can tear unsynced writes; this very pattern may not occur there",
+    "name": "ext4, XFS and btrfs can show this only until their next commit, within about 30 s",
+    "both": "it is not known whether ext4, XFS or btrfs show this combination",
+    "failed-sync": "ext4, XFS and btrfs all give up the data of a failed sync",
+}
+"""Known behaviour of common file systems, for each kind of loss."""
 WRITES = ("write", "store into")
 
 
@@ -116,6 +126,24 @@ class FailureGroup:
         self.states: list[int] = []
         self.other_paths: list[str] = []
         self.cure, self.remark = CAUSES[cause][1], ""
+
+    @property
+    def lost(self) -> list[str]:
+        """Return what the file system loses in the example: "data", "name", both or neither."""
+        lost = ["data"] if self.crash.loses_data or self.cause == "failed-sync-ignored" else []
+        return [*lost, "name"] if self.crash.loses_names else lost
+
+    @property
+    def file_systems(self) -> str:
+        """Return a clause on whether common file systems show the loss of the example."""
+        crash = self.crash
+        if crash.kind not in KINDS:
+            return FILE_SYSTEMS["failed-sync"] if self.lost else ""
+        if crash.loses_names:
+            return self.remark or FILE_SYSTEMS["both" if crash.loses_data else "name"]
+        if crash.kind == POWER_LOSS:
+            return FILE_SYSTEMS["renamed" if self.cause == "renamed-before-sync" else "data"]
+        return FILE_SYSTEMS["kill" if crash.kind == KILL else "torn"]
 
 
 class Diagnosis:
@@ -163,15 +191,16 @@ class Diagnosis:
         if crash.kind == KILL:  # all kills between two harmless ones have one cause
             window = bisect_right(self._good_kills, crash)
             return self._by_window.get(window) or self._explain_kill(crash, window)
-        if crash.point in self._failed_kills or (
-            crash.point in self._by_point and not crash.lost_from
-        ):
+        if crash.point in self._failed_kills:
             return self._by_point[crash.point]
         if crash.node:
             return self._explain_data(crash)
         if not crash.lost_from:
             known = [g for g in self._by_key.values() if g.crash.kind != KILL or g.crash.cuts_write]
-            return known[0] if known else self._group("not-synced", crash.point, crash)
+            for group in filter(None, (self._by_point.get(crash.point), *known)):
+                if crash.loses_names or not group.crash.loses_names:
+                    return group
+            return self._group("not-synced", crash.point, crash)
         for number, group in self._by_lost_name.items():
             if crash.lost_from <= number <= crash.point:
                 return group
@@ -326,5 +355,6 @@ def _urgency(group: FailureGroup) -> tuple[bool, bool, int]:
 
 def _simplicity(crash: Crash) -> tuple[int, ...]:
     lost_names = crash.point - crash.lost_from if crash.lost_from and not crash.node else 0
-    kind = crash.kind != KILL, crash.cuts_write, not crash.lost_from, crash.kind == TORN
+    loses_both = crash.loses_data and crash.loses_names
+    kind = crash.kind != KILL, crash.cuts_write, not crash.lost_from, loses_both, crash.kind == TORN
     return *kind, lost_names, crash.point

@@ -41,6 +41,8 @@ def settings_for(
     timeout: float = 0,
     failures: bool | str | Sequence[str] = False,
     max_runs: int = RUNS_MAX,
+    keep_names: bool = False,
+    seconds: float = 0,
 ) -> CrashSettings:
     """Return the crash test settings for the arguments of one `engine_crash` call. Raises
     UsageError."""
@@ -63,6 +65,8 @@ def settings_for(
         failures=failures.split(",") if isinstance(failures, str) else failures,
         max_runs=max_runs,
         check_needs_output=_takes_output(check),
+        keep_names=keep_names,
+        seconds=seconds,
     )
 
 

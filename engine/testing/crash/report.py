@@ -58,6 +58,17 @@ def _listed(paths: Sequence[str]) -> str:
     return f"{text} and {more:,} more" if more > 0 else text
 
 
+def _loss_lines(group: FailureGroup) -> list[tuple[str, str]]:
+    if group.crash.kind == KILL:
+        return [("lost", f"no written data and no name: {group.file_systems}")]
+    if not group.lost:
+        return []
+    lost = " and ".join("a name" if one == "name" else one for one in group.lost)
+    if group.crash.loses_names:
+        lost += "; --keep-names tests without such losses"
+    return [("lost", lost), ("remark" if group.remark else "", group.file_systems)]
+
+
 class CrashReport:
     """Result of a crash test. `verdict` is "ok", "failed" or "undecided", and `summary` gives the
     reason."""
@@ -76,6 +87,8 @@ class CrashReport:
         """For each crash that was tried, the number of the state that it leaves, and whether the
         check failed there."""
         self.states = self.failed_states = self.workers = 0
+        self.planned_states = 0
+        """Number of states that the test checks unless it ends early."""
         self.runs = self.failed_runs = 0
         """Number of runs into which an error or signal was injected, and number of those whose
         check failed."""
@@ -107,7 +120,7 @@ class CrashReport:
             ("result", finding.problem),
             *(("", line) for line in reason_lines(finding.output)),
             ("cure", finding.cure),
-            *([("remark", group.remark)] if group.remark else []),
+            *_loss_lines(group),
             ("state", finding.kept),
         ]
 
@@ -136,6 +149,7 @@ class CrashReport:
             "notes": self.notes,
             "operations": len(self.operations),
             "states": self.states,
+            "planned_states": self.planned_states,
             "failed_states": self.failed_states,
             "runs": self.runs,
             "failed_runs": self.failed_runs,
@@ -159,6 +173,8 @@ class CrashReport:
             "explanation": finding.explanation,
             "cure": finding.cure,
             "remark": group.remark or None,
+            "lost": group.lost,
+            "file_systems": group.file_systems or None,
             "path": group.path,
             "other_paths": group.other_paths,
             "operation": {"number": group.operation, "text": str(operation)},

@@ -4,60 +4,127 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterator
 from contextlib import suppress
+from math import inf
 
 from engine.errors import RefusedError, UsageError
 from engine.testing.crash.check_input import CheckInput
 from engine.testing.crash.checker import Checker
+from engine.testing.crash.coverage import require_crashes, require_failures
 from engine.testing.crash.crash_states import Crash, CrashStates
 from engine.testing.crash.failure_runs import FailureRuns
-from engine.testing.crash.findings import Diagnosis
 from engine.testing.crash.folders import read_tree
 from engine.testing.crash.isolation import refuse_if_set_aside
-from engine.testing.crash.report import CrashFinding, CrashReport, crash_text
+from engine.testing.crash.progress import Progress
+from engine.testing.crash.report import CrashReport, crash_text
 from engine.testing.crash.sandbox import CheckOutcome, RecordedRun
 from engine.testing.crash.sandbox_pool import SandboxPool
 from engine.testing.crash.saved_copies import notes_on_lost_files
 from engine.testing.crash.settings import KILL, KINDS, CrashSettings
+from engine.testing.crash.state_checks import StateChecks
+from engine.testing.crash.stopping import Stopper
 from engine.testing.crash.tracer import require_tracing
 from engine.testing.crash.tree import Tree, Undecided, counted, differences
 from engine.testing.fault_report import EvidenceFolder
+
+UNSEEN_SYNCS = "the program uses io_uring or Linux's AIO, whose syncs are not seen"
 
 
 def run_crash_test(
     settings: CrashSettings,
     evidence: EvidenceFolder,
-    progress: Callable[[int], None] = lambda _: None,
+    stopper: Stopper | None = None,
+    progress: Progress | None = None,
 ) -> CrashReport:
     """Run a crash test and return its report. Raises EngineError.
 
     An example state of each finding, or the state that `settings.replay` names, is saved in
-    `evidence`. `progress` is called with the number of states checked so far.
+    `evidence`. A test that `stopper` ends reports its findings so far. Any other KeyboardInterrupt
+    is raised again, with the text of that report.
     """
     refuse_if_set_aside(os.path.realpath(settings.folder))
-    settings, began = settings.validated(), time.monotonic()
-    report = CrashReport(settings)
+    report, began = CrashReport(settings.validated()), time.monotonic()
+    stopper, is_interrupted = stopper or Stopper(), False
     try:
-        require_tracing()
-        tree = _read(settings.folder)
-        with SandboxPool(settings, tree) as pool:
-            try:
-                test = _CrashTest(report, tree, pool, progress)
-                if settings.replay:
-                    test.replay(evidence)
-                else:
-                    test.run(evidence)
-            finally:
-                report.notes[:0] = notes_on_lost_files(pool.store)
-        with suppress(OSError, RefusedError):
-            if changed := differences(tree.state(), read_tree(settings.folder).state()):
-                report.notes.append(f"the original of {min(changed)} has changed during the test")
+        _run(report, evidence, stopper, progress or Progress(), began)
     except Undecided as reason:
         report.verdict, report.summary = "undecided", str(reason)
+        if report.findings:
+            report.notes.append(f"the test ended early: {reason}")
+    except KeyboardInterrupt:
+        is_interrupted = True
+    if report.findings:
+        _report_findings(report, evidence)
+    if is_interrupted or stopper.is_requested:
+        _report_stop(report)
     report.evidence = evidence.keep(False)
     report.seconds = time.monotonic() - began
+    if is_interrupted and not stopper.is_requested:
+        raise KeyboardInterrupt(report.text())
     return report
+
+
+def _run(
+    report: CrashReport,
+    evidence: EvidenceFolder,
+    stopper: Stopper,
+    progress: Progress,
+    began: float,
+) -> None:
+    settings = report.settings
+    require_tracing()
+    with stopper.interruptible():
+        progress.status = "reading the folder"
+        tree = _read(settings.folder)
+    progress.clear()
+    with SandboxPool(settings, tree) as pool:
+        try:
+            with stopper.interruptible():
+                test = _CrashTest(report, tree, pool, progress)
+            if settings.replay:
+                test.replay(evidence, stopper)
+            else:
+                test.run(stopper, began)
+        finally:
+            progress.clear()
+            report.notes[:0] = notes_on_lost_files(pool.store)
+    with stopper.interruptible(), suppress(OSError, RefusedError):
+        if changed := differences(tree.state(), read_tree(settings.folder).state()):
+            report.notes.append(f"the original of {min(changed)} has changed during the test")
+
+
+def _report_findings(report: CrashReport, evidence: EvidenceFolder) -> None:
+    report.findings = [
+        one._replace(kept=one.example.save(evidence.keep(True), one.group.states[0]))
+        for one in report.findings
+    ]
+    parts = []
+    if report.failed_states:
+        parts.append(f"in {report.failed_states:,} of {_states_text(report)}")
+    if report.failed_runs:
+        parts.append(f"after {report.failed_runs:,} of {_runs_text(report)}")
+    report.verdict = "failed"
+    report.summary = f"{counted(len(report.findings), 'finding')}, {', and '.join(parts)}"
+
+
+def _report_stop(report: CrashReport) -> None:
+    if report.verdict == "failed":
+        report.notes.append("a signal stopped the test, so there may be more findings")
+        return
+    done = f"{report.states:,} of {counted(report.planned_states, 'state')}"
+    if report.runs:
+        done += f" and {_runs_text(report)}"
+    when = f"after {done}, without a finding" if report.states else "before any state was checked"
+    report.verdict, report.summary = "undecided", f"a signal stopped the test {when}"
+
+
+def _states_text(report: CrashReport) -> str:
+    return f"{counted(report.states, 'state')} of {counted(len(report.operations), 'operation')}"
+
+
+def _runs_text(report: CrashReport) -> str:
+    places = f" at {report.places_hit:,} of {counted(report.places, 'place')}"
+    return f"{counted(report.runs, 'run')} with a failure{places if report.places else ''}"
 
 
 def _read(folder: str) -> Tree:
@@ -75,11 +142,12 @@ class _CrashTest:
     fills in the report. Raises Undecided if no verdict is possible."""
 
     def __init__(
-        self, report: CrashReport, tree: Tree, pool: SandboxPool, progress: Callable[[int], None]
+        self, report: CrashReport, tree: Tree, pool: SandboxPool, progress: Progress
     ) -> None:
         self._report, self._tree, self._pool, self._progress = report, tree, pool, progress
         self._settings = settings = report.settings
         self._checker = checker = Checker(report, tree, pool)
+        progress.status = "recording the program"
         run = RecordedRun.of(pool.call("record", checker.timeout))
         report.notes += run.notes
         checker.require(run.outcome, "the program", "without any crash")
@@ -90,50 +158,78 @@ class _CrashTest:
             )
         report.printed, report.program_seconds = run.printed, run.outcome.seconds
         sizes = len(run.printed[0]), len(run.printed[1])
+        self._skips_losses = run.has_unseen_syncs and bool({*settings.only} - {KILL})
+        if self._skips_losses:
+            progress.notice(f"{UNSEEN_SYNCS}, so power losses are not tested.")
+            settings = settings._replace(only=[KILL])
+        progress.status = f"trying {checker.subject} without a crash"
         self._states = CrashStates(tree, report.operations, sizes, settings)
-        self._final = self._input(self._states.last)
-        self._outcomes: dict[int, CheckOutcome] = {}
+        self._checks = StateChecks(report, self._states, checker, progress)
+        self._final = self._checks.input_of(self._states.last)
         checker.calibrate(CheckInput(tree.state(), (b"", b"")), self._final)
 
-    def run(self, evidence: EvidenceFolder) -> None:
-        report, checker = self._report, self._checker
-        findings, is_stable = self._check_crashes()
-        if not is_stable and not checker.has_hung and checker.go_one_at_a_time():
-            findings, is_stable = self._check_crashes()
-        self._describe_crashes(findings)
-        if not findings:
-            self._require_evidence(is_stable)
-        if self._settings.failures and not checker.has_hung:
-            try:
-                findings += self._failure_runs().findings(findings, self._progress)
-            except Undecided as reason:
-                if not findings:
-                    raise Undecided(f"no crash state failed, but {reason}") from None
-                report.notes.append(f"--failures has no result: {reason}")
-        if not is_stable:
+    def run(self, stopper: Stopper, began: float) -> None:
+        """Add the findings to the report, also if the test is interrupted, or else give the verdict
+        `ok`. `began` is the time from which `--seconds` counts."""
+        report, checker, checks = self._report, self._checker, self._checks
+        settings = self._settings
+        now, end = time.monotonic(), began + (settings.seconds or inf)
+        checker.deadline = (now + end) / 2 if settings.failures else end
+        try:
+            with stopper.interruptible():
+                checks.run()
+        finally:
+            report.check_seconds = time.monotonic() - now
+            report.findings = checks.findings()
+            self._describe_crashes()
+        checker.deadline = end
+        with stopper.interruptible():
+            if not report.findings:
+                self._require_evidence()
+            if settings.failures and not checker.has_hung:
+                self._inject_failures()
+        if not checks.is_stable:
             report.notes.append(f"{checker.subject} both failed and passed in one state")
         if checker.has_hung:
             report.notes.append("the test ended at the first timeout")
-        report.findings = [
-            one._replace(kept=one.example.save(evidence.keep(True), one.group.states[0]))
-            for one in findings
-        ]
-        self._summarize()
+        if not report.findings:
+            self._pass()
 
-    def _describe_crashes(self, findings: list[CrashFinding]) -> None:
+    def _inject_failures(self) -> None:
+        report, checker, known = self._report, self._checker, [*self._report.findings]
+
+        def show(_: int = 0) -> None:
+            self._progress.status = f"{counted(report.runs, 'run')} with a failure made"
+
+        show()
+        try:
+            if not checker.is_late:
+                report.findings = known + self._failure_runs().findings(known, show)
+        except Undecided as reason:
+            if report.findings:
+                report.notes.append(f"--failures has no result: {reason}")
+            elif report.runs or not checker.is_late:
+                raise Undecided(f"no crash state failed, but {reason}") from None
+        if checker.is_late:
+            report.notes.append(f"--seconds ended the test after {_runs_text(report)}")
+
+    def _describe_crashes(self) -> None:
         """Record in the report how many crash states were checked and how many failed. Add notes on
         what was not tested, and on temporary files that a crash leaves behind."""
-        report, states = self._report, self._states
-        report.workers, report.states = self._pool.workers, len(self._outcomes)
-        report.is_sample = not states.is_complete or self._checker.has_hung
-        failed = {number for finding in findings for number in finding.group.states}
+        report, states, outcomes = self._report, self._states, self._checks.outcomes
+        report.workers, report.states = self._pool.workers, len(outcomes)
+        is_cut_short = report.states < report.planned_states
+        report.is_sample = not states.is_complete or is_cut_short
+        failed = {number for finding in report.findings for number in finding.group.states}
         report.failed_states = len(failed)
-        report.crashes = {
-            c: (n, n in failed) for c, n in states.numbers.items() if n in self._outcomes
-        }
-        if leftover := max(outcome.leftover for outcome in self._outcomes.values()):
+        report.crashes = {c: (n, n in failed) for c, n in states.numbers.items() if n in outcomes}
+        if leftover := max((outcome.leftover for outcome in outcomes.values()), default=""):
             report.notes.append(f"a crash can leave files that no run removes, such as {leftover}")
-        if report.is_sample and not self._checker.has_hung:
+        if is_cut_short and not self._checker.has_hung:
+            report.notes.append(
+                f"{report.states:,} of {report.planned_states:,} states were checked"
+            )
+        if outcomes and report.is_sample and not self._checker.has_hung:
             kills = len({crash.point for crash in report.crashes} - {0})
             losses = len({crash.point for crash in report.crashes if crash.kind != KILL})
             report.notes.append(
@@ -142,37 +238,57 @@ class _CrashTest:
             )
         if skipped := [kind for kind in KINDS[1:] if kind not in self._settings.only]:
             report.notes.append(f"not tried: {', '.join(skipped)}")
+        if report.findings and self._skips_losses:
+            report.notes.append(f"power losses were not tested, since {UNSEEN_SYNCS}")
+        if any(one.problem.startswith("until") for one in report.findings):
+            report.notes.append(
+                "without a check, existing files must stay whole: if the next run may rebuild "
+                "one, remove it before the test, --ignore it, or give a check"
+            )
 
-    def _summarize(self) -> None:
+    def _pass(self) -> None:
+        """Give the verdict `ok`. Raises Undecided if a requested fault has not taken place."""
         report, has_check = self._report, bool(self._settings.check)
-        states = (
-            f"{counted(report.states, 'state')} of {counted(len(report.operations), 'operation')}"
-        )
-        places = f"{report.places_hit:,} of {counted(report.places, 'place')}"
-        runs = f"{counted(report.runs, 'run')} with a failure at {places}"
-        if report.findings:
-            count = counted(len(report.findings), "finding")
-            report.verdict = "failed"
-            report.summary = f"{count}, in {report.failed_states:,} of {states}"
-            if report.runs:
-                report.summary += f", and after {report.failed_runs:,} of {runs}"
-            return
+        if self._skips_losses:
+            raise Undecided(
+                f"no kill failed, but {UNSEEN_SYNCS}: switch that off to test power losses, or "
+                "use --only kill"
+            )
+        require_crashes(report)
+        require_failures(report, is_late=self._checker.is_late)
         success = "passed" if has_check else "gave the undisturbed result"
         amount = "a sample of" if report.is_sample else "all"
-        rest = f", and after {runs}" if report.runs else "; --failures adds disk errors and signals"
         report.verdict = "ok"
-        report.summary = f"{self._checker.subject} {success} in {amount} {states}{rest}"
+        report.summary = f"{self._checker.subject} {success} in {amount} {_states_text(report)}"
+        if report.runs:
+            report.summary += f", and after {_runs_text(report)}"
+        if self._settings.keep_names:
+            report.summary += ", provided that no name is lost (--keep-names)"
+        if not report.runs:
+            report.summary += "; --failures adds disk errors and signals"
         if not has_check:
             report.notes.append("only a check can test what a reader finds before the next run")
 
-    def replay(self, evidence: EvidenceFolder) -> None:
+    def replay(self, evidence: EvidenceFolder, stopper: Stopper) -> None:
         """Check only the state with the number given by `--replay`, and save it in the evidence
         folder."""
-        report, checker, wanted = self._report, self._checker, self._settings.replay
-        if crash := next((c for n, c, _ in self._states.distinct() if n == wanted), None):
-            outcome = checker.check_alone(left := self._input(crash))
+        report, wanted = self._report, self._settings.replay
+        self._progress.status = f"checking state {wanted}"
+        with stopper.interruptible():
+            crash, left, outcome, problem = self._check_one(wanted)
+        report.kept = left.save(evidence.keep(True), wanted)
+        report.crashes = {crash: (wanted, bool(problem))}
+        report.verdict, report.output = ("failed", outcome.output) if problem else ("ok", "")
+        result = problem or f"{self._checker.subject} passed"
+        report.summary = f"state {wanted} is in {report.kept}, and there {result}"
+
+    def _check_one(self, wanted: int) -> tuple[Crash, CheckInput, CheckOutcome, str]:
+        report, checker = self._report, self._checker
+        if crash := self._states.plan().get(wanted):
+            outcome = checker.check_alone(left := self._checks.input_of(crash))
             problem = checker.problem(outcome) if checker.fails(outcome) else ""
-            report.states, report.failed_states = 1, int(bool(problem))
+            report.states = report.planned_states = 1
+            report.failed_states = int(bool(problem))
             report.notes.append(f"state {wanted} is a {crash_text(crash)}")
         else:
             runs = self._failure_runs() if self._settings.failures else None
@@ -186,50 +302,16 @@ class _CrashTest:
             report.notes.append(
                 f"state {wanted} is left if {crash_text(crash)}; the exit code is {left.exit_code}"
             )
-        report.kept = left.save(evidence.keep(True), wanted)
-        report.crashes = {crash: (wanted, bool(problem))}
-        report.verdict, report.output = ("failed", outcome.output) if problem else ("ok", "")
-        result = problem or f"{checker.subject} passed"
-        report.summary = f"state {wanted} is in {report.kept}, and there {result}"
+        return crash, left, outcome, problem
 
     def _failure_runs(self) -> FailureRuns:
         first_number = len(self._states.digests) + 1
         return FailureRuns(self._report, self._tree, self._pool, self._checker, first_number)
 
-    def _check_crashes(self) -> tuple[list[CrashFinding], bool]:
-        """Check all crash states, group the failures by cause, and repeat one example of each group
-        alone.
-
-        Return the findings whose example failed again, and whether all examples did.
-        """
-        checker, states = self._checker, self._states
-        known = {states.first: checker.before, states.last: checker.after}
-        self._outcomes, began = {}, time.monotonic()
-
-        def inputs() -> Iterator[tuple[int, CheckInput]]:
-            for number, crash, state in states.distinct():
-                if crash in known:
-                    self._outcomes[number] = known[crash]
-                else:
-                    yield number, CheckInput(state, self._report.printed_before(crash))
-
-        for number, outcome in checker.check_all(inputs()):
-            self._outcomes[number] = outcome
-            self._progress(len(self._outcomes))
-        self._report.check_seconds = time.monotonic() - began
-        failed = {number: checker.fails(outcome) for number, outcome in self._outcomes.items()}
-        groups, findings = Diagnosis(states, failed, bool(checker.after.difference)).groups, []
-        for group in groups:
-            example, outcome = self._input(group.crash), self._outcomes[group.states[0]]
-            if checker.fails_again(example, outcome):
-                output = outcome.output if outcome.exit_code != 0 else ""
-                findings.append(CrashFinding(group, checker.problem(outcome), output, example))
-        return findings, len(findings) == len(groups)
-
-    def _require_evidence(self, is_stable: bool) -> None:
+    def _require_evidence(self) -> None:
         """Raise Undecided if a test without findings proves nothing, for example because the check
         never looked at a file that the program changed."""
-        self._checker.require_repeatable(is_stable)
+        self._checker.require_repeatable(self._checks.is_stable)
         if difference := self._checker.after.difference:
             raise Undecided(
                 f"a second run changes the result even without a crash ({difference}): "
@@ -256,6 +338,3 @@ class _CrashTest:
                 "the check looked at no file that the program changed: let it open them itself, "
                 f"in {self._settings.folder}"
             )
-
-    def _input(self, crash: Crash) -> CheckInput:
-        return CheckInput(self._states.state_of(crash), self._report.printed_before(crash))

@@ -21,7 +21,7 @@ ENOSPC, EIO, SHORT_WRITE, SIGINT, SIGTERM = FAILURE_KINDS = (
     "sigint",
     "sigterm",
 )
-STATES_MAX, RUNS_MAX = 1000, 200
+STATES_MIN, STATES_MAX, RUNS_MAX = 10, 1000, 200
 EXIT_CODE_VARIABLE = "ENGINE_CRASH_EXIT_CODE"
 STREAM_VARIABLES = ("ENGINE_CRASH_STDOUT", "ENGINE_CRASH_STDERR")
 
@@ -31,7 +31,7 @@ Runnable = Sequence[str] | Callable[[], object]
 
 class CrashSettings(Record):
     """Settings of a crash test, as the flags of `engine crash` give them. For `seed`, `workers`,
-    `timeout` and `replay`, 0 means that the flag was not given."""
+    `timeout`, `replay` and `seconds`, 0 means that the flag was not given."""
 
     folder: str
     program: Runnable
@@ -46,6 +46,8 @@ class CrashSettings(Record):
     failures: Sequence[str] = ()
     max_runs: int = RUNS_MAX
     check_needs_output: bool = False
+    keep_names: bool = False
+    seconds: float = 0
 
     def validated(self) -> CrashSettings:
         """Return the settings with the real path of the folder. Raises EngineError."""
@@ -70,8 +72,10 @@ class CrashSettings(Record):
             raise UsageError("Failures need runs of the program: allow 1 or more.")
         if self.ignore and self.check:
             raise UsageError("Files can be ignored only without a check: let the check skip them.")
-        if self.max_states < 10:
-            raise UsageError("So few states give no verdict: allow 10 or more.")
+        if self.max_states < STATES_MIN:
+            raise UsageError(f"So few states give no verdict: allow {STATES_MIN} or more.")
+        if not self.seconds >= 0:
+            raise UsageError(f"{self.seconds} is no time limit: give a positive number of seconds.")
         return self._replace(folder=folder)
 
     def ignores(self, path: str) -> bool:

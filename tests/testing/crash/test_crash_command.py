@@ -144,7 +144,7 @@ def test_change_of_the_original_through_a_hard_link_is_reported():
 
 def test_second_run_reads_the_same_file_on_stdin():
     Path("input").write_text("new\n")
-    command = shlex.join(engine_command("crash", "--dir", "data", "--", "tee", "data/f"))
+    command = shlex.join(engine_command("crash", "--dir", "data", "--", "tee", "data/g"))
     assert "ok: the next run gave" in run(["sh", "-c", f"{command} < input"]).out
 
 
@@ -291,7 +291,7 @@ def test_signal_leaves_the_folder_and_nothing_else(number, phase, code, tmp_path
         family = psutil.Process(test.pid).children(recursive=True)
         os.killpg(test.pid, number)
         assert b"Traceback" not in test.stderr.read()
-    assert test.returncode in (-number, 128 + number)
+    assert test.returncode == (-number if number == signal.SIGKILL else 128 + number)
     eventually(lambda: not any(map(is_running, family)))
     assert snapshot() == before
     assert (sorted(os.listdir()), os.listdir("tmp")) == (["data", "input", "ready", "tmp"], [])
