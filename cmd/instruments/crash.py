@@ -101,13 +101,8 @@ def _parser() -> Parser:
         "check, 20 times its normal duration plus 30 s)"
     )
     parser.option("--timeout", "S", help_text, type=seconds, default=0)
-    parser.option(
-        "--replay",
-        "N",
-        "check only state N, and leave its files in the folder crash-N",
-        type=count,
-        default=0,
-    )
+    help_text = "check only state N, and leave its files in the folder crash-N"
+    parser.option("--replay", "N", help_text, type=count, default=0)
     evidence_flag(parser, "the state of --replay, or one state for each finding")
     parser.option(
         "--html",
