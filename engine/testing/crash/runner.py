@@ -230,7 +230,7 @@ class _CrashTest:
                 f"{report.states:,} of {report.planned_states:,} states were checked"
             )
         if outcomes and report.is_sample and not self._checker.has_hung:
-            kills = len({crash.point for crash in report.crashes} - {0})
+            kills = len({crash.point for crash in report.crashes if crash.kind == KILL} - {0})
             losses = len({crash.point for crash in report.crashes if crash.kind != KILL})
             report.notes.append(
                 f"this is a sample, with the seed {self._settings.seed}: kills after {kills:,} "

@@ -74,7 +74,6 @@ class StateChecks:
             self._add(checker.check_all(next_inputs(until_failure=False)))
         if checker.has_hung:
             self._find_first_failed_kill()
-        self._progress.status = "repeating the failed checks"
         for group in self._diagnosis().groups:
             self._repeat(group.states[0], group.crash)
 
@@ -103,6 +102,7 @@ class StateChecks:
 
     def _repeat(self, number: int, crash: Crash) -> None:
         if number not in self._fails_again:
+            self._progress.status = f"repeating the failed check of state {number}"
             outcome = self.outcomes[number]
             self._fails_again[number] = self._checker.fails_again(self.input_of(crash), outcome)
 
