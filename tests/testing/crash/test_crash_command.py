@@ -291,7 +291,7 @@ def test_signal_leaves_the_folder_and_nothing_else(number, phase, code, tmp_path
         family = psutil.Process(test.pid).children(recursive=True)
         os.killpg(test.pid, number)
         assert b"Traceback" not in test.stderr.read()
-    assert test.returncode == (-number if number == signal.SIGKILL else 128 + number)
+    assert test.returncode == (128 + number if number == signal.SIGTERM else -number)
     eventually(lambda: not any(map(is_running, family)))
     assert snapshot() == before
     assert (sorted(os.listdir()), os.listdir("tmp")) == (["data", "input", "ready", "tmp"], [])
