@@ -15,9 +15,9 @@ from engine_cmd.flags import Parser, int_between, non_negative_int
 from engine_cmd.instruments.reporting import (
     evidence_flag,
     patience_flag,
-    print_report,
     repeat_command,
 )
+from engine_cmd.instruments.stopped import print_outcome
 from engine_cmd.instruments.verdicts import run_check
 from engine_cmd.layout import blank_line, table_lines
 from engine_cmd.mr.flags import fix_hash_seed, job_arguments, make_request
@@ -34,7 +34,8 @@ examples:
 
 The job runs 15 to 30 times, so give it a small sample of its input. The exit code is 0 if all
 results were equal, 1 if one differed, and 70 if the job fails even without faults. It is 5 if the
-test was inconclusive, or if a repeated task wrote twice to a file outside the job's output.
+test was inconclusive, if a repeated task wrote twice to a file or a database outside the job's
+output, or if the job connected to a server.
 """
 
 
@@ -53,7 +54,7 @@ def _parser() -> Parser:
     parser.option("--workers", "N", help_text, type=int_between(1, 512))
     parser.flag("--no-experiments", "only inject faults; skip the experiments on the job's methods")
     help_text = (
-        "a file, folder or glob outside the output that the job writes to, and in which a "
+        "a file, folder or glob outside the output, or a server as HOST:PORT, for which a "
         "repeated task's duplicate writes are acceptable; repeatable"
     )
     parser.repeatable("--may-repeat", "PATH", help_text)
@@ -91,14 +92,14 @@ def _run(argv: list[str]) -> int:
                 remove_tree(os.path.join(folder, "undisturbed"))
         kept = evidence.keep(result["verdict"] == "failed")
     result = {"app": flags.app, "seed": seed, "dir": folder if kept else None, **result}
-    if result["cause"]:
+    if result["cause"] and not chaos.stopped_by:
         result["error"] = result["cause"]["text"]
     repeat = repeat_command(parser, argv, seed=seed)
     if result["verdict"] == "failed" and flags.seeds > 1:  # the last seed is enough
         repeat = repeat_command(parser, argv, seed=result["runs"][-1]["seed"], seeds=None)
-    details = [*_details(result)]
+    details = [*_details(result, is_stopped=bool(chaos.stopped_by))]
     report = FaultReport(result["verdict"], _reason(result), seed, details, kept, repeat, result)
-    return print_report(report, as_json=flags.json)
+    return print_outcome(report, chaos.stopped_by, as_json=flags.json)
 
 
 # --- output --------------------------------------------------------------------------------------
@@ -137,7 +138,7 @@ def _faults(report: dict[str, Any]) -> Iterator[str]:
             yield f"{when}  {phase}  {what:31}at: {fault['point']} ({fault['count']})"
 
 
-def _details(report: dict[str, Any]) -> Iterator[str]:
+def _details(report: dict[str, Any], *, is_stopped: bool) -> Iterator[str]:
     from engine.mapreduce.units import format_bytes, plural
 
     faults = [fault for run in report["runs"] for fault in run["faults"]]
@@ -158,12 +159,14 @@ def _details(report: dict[str, Any]) -> Iterator[str]:
         yield f"{name:8}{text}"
     for entry in report["side_files"]:
         yield f"{'files':8}{entry['text']}"
+    for entry in report["unseen_effects"]:
+        yield f"{'unseen':8}{entry['text']}"
     if cause := report["cause"]:
         yield from _difference(report["difference"])
         yield f"likely cause: {cause['text']}"
         yield from (f"  {text}" for text in (*cause["evidence"], cause["advice"]))
     else:
-        yield from (f"{'also':8}{text}" for text in report["undecided"][1:])
+        yield from (f"{'also':8}{text}" for text in report["undecided"][0 if is_stopped else 1 :])
 
 
 def _reason(report: dict[str, Any]) -> str:

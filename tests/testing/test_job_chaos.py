@@ -6,6 +6,9 @@ import os
 import re
 import shutil
 import signal
+import socket
+import sqlite3
+from contextlib import closing
 from itertools import product
 from pathlib import Path
 
@@ -13,7 +16,15 @@ import psutil
 import pytest
 from harness import APPS, programs, until, write_books
 from mapreduce import hook_jobs, orders
-from support import ci_or_full, engine, first_seed, import_or_skip, is_running, status_after
+from support import (
+    ci_or_full,
+    engine,
+    first_seed,
+    import_or_skip,
+    is_running,
+    needs_linux,
+    status_after,
+)
 
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.testing.kill_tests.job_chaos.fault_plan import POINTS, plan_faults
@@ -402,6 +413,98 @@ def test_logs_caches_and_replaced_files_pass(texts):
     assert (".db" in text, "model" in text, "side/." in text) == (True, False, False)
 
 
+# --- databases and servers -----------------------------------------------------------------------
+
+INSERT, COUNT = "insert into marks values (:line)", "update total set n = n + 1"
+UPSERT, SELECT = "insert or replace into keyed values (:line)", "select * from marks"
+
+
+def with_database(job, *arguments, **options):
+    return chaos(
+        f"{APPS}/database_jobs.py:{job}", "texts", "--no-experiments", *arguments, **options
+    )
+
+
+def written_twice(report):
+    return [path for one in report["side_files"] if one["written_twice"] for path in one["paths"]]
+
+
+@pytest.mark.parametrize(
+    ("mode", "opened", "sql", "code"),
+    [
+        ("delete", "map", INSERT, 5),
+        ("wal", "__init__", COUNT, 5),
+        ("wal", "import", INSERT, 5),
+        ("wal", "__init__", UPSERT, 0),
+        ("wal", "map", SELECT, 0),
+    ],
+)
+def test_sqlite_passes_only_if_its_rows_stay(texts, monkeypatch, mode, opened, sql, code):
+    with closing(sqlite3.connect("side.db")) as database:
+        database.executescript(
+            f"pragma journal_mode = {mode}; create table marks (line); "
+            "create table keyed (line unique); create table total as select 0 as n"
+        )
+    monkeypatch.setenv("OPENED", opened)
+    monkeypatch.setenv("SQL", sql)
+    assert written_twice(with_database("Sqlite", code=code)) == (["side.db"] if code else [])
+
+
+@needs_linux
+@pytest.mark.parametrize(("sql", "code"), [(COUNT, 5), ("select * from total", 0)])
+def test_database_of_a_c_library_passes_only_if_it_is_read(texts, monkeypatch, sql, code):
+    create = "import duckdb; duckdb.connect('side.db').execute('create table total as select 0 n')"
+    import_or_skip("duckdb", "test-extras")
+    assert engine(code=create).code == 0
+    monkeypatch.setenv("SQL", sql)
+    assert ("side.db" in written_twice(with_database("Duck", code=code))) == bool(code)
+
+
+def test_counter_in_a_dbm_file_is_no_pass(texts):
+    assert written_twice(with_database("Dbm", code=5)) == ["side.db.dat"]
+
+
+@needs_linux
+@pytest.mark.parametrize(
+    ("script", "code"),
+    [('echo "$0" >> marks', 5), ('echo "$0" > "key $0"; rm "$(mktemp -p .)" 2> /dev/null', 0)],
+)
+def test_files_of_a_child_program_are_seen(texts, monkeypatch, script, code):
+    monkeypatch.setenv("SCRIPT", script)
+    report = with_database("Shell", code=code)
+    assert written_twice(report) == (["marks"] if code else [])
+    assert report["side_files"][0]["place"].startswith("the program ")
+
+
+def test_child_program_is_no_pass_where_its_files_cannot_be_seen(texts, monkeypatch):
+    monkeypatch.setenv("SCRIPT", "true")
+    plant = "from engine.testing.kill_tests.job_chaos import hooks\n"
+    plant += "hooks.install_filter = lambda: None\n"
+    assert "`--may-repeat sh`" in with_database("Shell", code=5, plant=plant)["error"]
+
+
+@pytest.mark.parametrize(
+    "job",
+    ["Client", *(pytest.param(one, marks=needs_linux) for one in ("NativeClient", "ThreadClient"))],
+)
+def test_server_is_no_pass_until_it_is_named(texts, monkeypatch, job):
+    with (
+        socket.create_server(("127.0.0.1", 0), backlog=128) as tcp,
+        socket.socket(socket.AF_UNIX) as local,
+    ):
+        local.bind("server")
+        local.listen(128)
+        monkeypatch.setenv("PORT", port := str(tcp.getsockname()[1]))
+        name, given = f"localhost:{port}", f"127.0.0.1:{port}"
+        if job == "ThreadClient":
+            name, given = os.path.realpath("server"), "server"
+        report = with_database(job, "--may-repeat", "localhost:1", code=5)
+        assert [one["name"] for one in report["unseen_effects"]] == [name]
+        assert f"--may-repeat {name}" in report["error"]
+        if job != "NativeClient":
+            check_passed(with_database(job, "--may-repeat", given))
+
+
 # --- planted bugs in the engine ------------------------------------------------------------------
 
 AFTER_RESUME = """
@@ -467,6 +570,15 @@ def test_run_without_a_hit_is_no_pass(texts):
     report = chaos("wordcount", texts, code=5, plant=plant)
     assert "No fault hit" in report["error"]
     assert [fault["hit"] for fault in report["runs"][0]["faults"]] == [False]
+
+
+def test_runs_without_a_kind_of_fault_are_no_pass(texts):
+    plant = (
+        "from engine.testing.kill_tests.job_chaos import fault_plan, runner\n"
+        "kill = fault_plan.Fault(1, 'map', 'split read', 1, 'worker', 'kill')\n"
+        "runner.plan_faults = lambda seed, steps: [[kill]]\n"
+    )
+    assert "No kill of a coordinator" in chaos("wordcount", texts, code=5, plant=plant)["error"]
 
 
 def test_job_without_output_is_no_pass(texts):
@@ -547,6 +659,26 @@ def test_end_of_the_command_leaves_no_paused_process(texts, tmp_path, number):
         OutputDirectory(str(out)).release()
 
 
+@pytest.mark.parametrize(
+    ("job", "line", "number", "code", "verdict"),
+    [
+        ("OwnCounter", "DIFFERENT", signal.SIGTERM, 1, "failed"),
+        ("Count", "experiment", signal.SIGTERM, 143, "undecided"),
+        ("Count", "experiment", signal.SIGINT, 130, "undecided"),
+    ],
+)
+def test_stopped_test_reports_what_it_has_found(texts, job, line, number, code, verdict):
+    plant = only_experiments("reorder-map") + (
+        "import signal\nfrom engine_cmd.instruments import mr_chaos\n"
+        "mr_chaos.print_progress = "
+        f"lambda text: {line!r} in text and signal.raise_signal({number:d})\n"
+    )
+    report = chaos(job, texts, "--evidence", "run", code=code, plant=plant)
+    assert (report["verdict"], len(report["experiments"]) > 0) == (verdict, True)
+    assert Path("run/control/log").exists()
+    assert "stopped" in (report["cause"]["text"] if code == 1 else report["error"])
+
+
 def test_process_of_another_group_gets_no_signal(texts, tmp_path):
     with programs(tmp_path) as start:
         bystander = start(code="import signal; signal.pause()")
@@ -559,7 +691,7 @@ def test_process_of_another_group_gets_no_signal(texts, tmp_path):
             "    on_point(self, packet, pipe)\n"
             "JobRun._on_point = on_point\n"
         )
-        report = chaos("wordcount", texts, "--seed", 1, plant=plant)
+        report = chaos("wordcount", texts, "--seed", 1, code=5, plant=plant)
         hit = {fault["target"] for one in report["runs"] for fault in one["faults"] if fault["hit"]}
         assert hit == {"coordinator"}
         assert bystander.running

@@ -39,8 +39,9 @@ from engine.runtime.packets import (
 from engine.runtime.system import unnamed_file
 from engine.runtime.workers.descriptors import list_descriptors
 from engine.sansio import Event, Received, Send, Write
+from engine.testing.kill_tests.job_chaos.accesses import record_accesses
 from engine.testing.kill_tests.job_chaos.fault_plan import PUBLISH_POINTS, SOCKET_PAIRS, ZEROMQ
-from engine.testing.kill_tests.job_chaos.side_files import record_side_files
+from engine.testing.kill_tests.job_chaos.native_accesses import install_filter
 from engine.testing.kill_tests.job_chaos.variation import (
     Variation,
     VariedWorker,
@@ -56,6 +57,8 @@ job's code and inputs (`JobRun.definition`). They may be too large for a packet.
 FALLBACK = "fallback"
 """Name of the file in a run's folder through which the coordinator reports why it ran a step
 without workers (`JobRun.fallback`)."""
+LISTENER = "listener"
+"""Key of the packet that carries the descriptor for a `NativeRecorder`."""
 TEXT_MAX = 4000
 """Maximum number of characters of an error's message, and of its traceback, that the coordinator
 reports to the test."""
@@ -87,10 +90,10 @@ def _reach(point: str, amount: int = 1, **details: Any) -> None:
 
 def _prepare_process(folder: str, variation: Variation | None) -> None:
     """Prepare this process for a test run, before it imports the job. With a `variation`, install
-    its virtual clock and random seed. Without one, start recording in `folder` which files the
-    job's own code writes."""
+    its virtual clock and random seed. Without one, start recording in `folder` which files and
+    servers the job's own code uses."""
     if variation is None:
-        record_side_files(folder)
+        record_accesses(folder)
     else:
         set_clock_and_random(variation)
 
@@ -132,6 +135,9 @@ def run_coordinator(
     )
     if variation is not None:
         keep_hash_seed(variation.hash_seed)
+    elif (listener := install_filter()) is not None:
+        _send(channel, {LISTENER: True}, listener)
+        os.close(listener)
     _prepare_process(folder, variation)
     _hide_descriptors()
     result: dict[str, Any] = {"error": None}

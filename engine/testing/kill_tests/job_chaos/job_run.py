@@ -38,9 +38,11 @@ from engine.testing.kill_tests.job_chaos.fault_plan import COORDINATOR, KILL, ZE
 from engine.testing.kill_tests.job_chaos.hooks import (
     DEFINITION,
     FALLBACK,
+    LISTENER,
     TEXT_MAX,
     run_coordinator,
 )
+from engine.testing.kill_tests.job_chaos.native_accesses import NativeRecorder
 from engine.testing.kill_tests.job_chaos.variation import Variation
 
 EXIT_SECONDS = 10.0
@@ -93,6 +95,9 @@ class JobRun:
         self.has_only_commands = True
         """True if every step of the job is a `Stream`, which runs external commands."""
         self.started_at = self.seconds = 0.0
+        self.recorder: NativeRecorder | None = None
+        self.sees_programs = False
+        """True if the accesses of C libraries and child programs were recorded."""
         self._passed: Counter[tuple[int, str]] = Counter()
         self._pid = 0
         self._workers: dict[int, tuple[int, int]] = {}
@@ -161,6 +166,10 @@ class JobRun:
                     os.close(descriptors[0])
             os.waitpid(self._pid, 0)
             self._pid = 0
+            if self.recorder is not None:
+                self.sees_programs = not self.recorder.is_blind
+                self.recorder.close()
+                self.recorder = None
         self._workers.clear()
         self._paused.clear()
         if self._held is not None:
@@ -200,6 +209,9 @@ class JobRun:
         packet = json.loads(data) if data else self._crash()
         if "point" in packet:
             self._on_point(packet, descriptors[0])
+            return
+        if LISTENER in packet:
+            self.recorder = NativeRecorder(descriptors[0], self.folder)
             return
         if data:
             with open(descriptors[0], "rb") as result:
@@ -338,8 +350,11 @@ def run_all(runs: list[JobRun], at_once: int = 1, timeout: float = float("inf"))
             if now >= oldest.started_at + timeout:
                 raise RunTimedOut(f"{os.path.basename(oldest.folder)} ran for over {timeout:.0f} s")
             wake_at = min(oldest.started_at + timeout, *(run.end_pauses(now) for run in running))
-            for run in select.select(running, [], [], min(wake_at - now, WAIT_SECONDS_MAX))[0]:
-                run.receive()
+            # Recorders come first, since a run's event may close its recorder.
+            recorders = [run.recorder for run in running if run.recorder]
+            sources: list[NativeRecorder | JobRun] = [*recorders, *running]
+            for source in select.select(sources, [], [], min(wake_at - now, WAIT_SECONDS_MAX))[0]:
+                source.receive()
     finally:
         for run in runs:
             if run.is_running:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import errno
 import os
+import signal
 import time
 from collections.abc import Callable, Iterable, Sequence
+from itertools import product
 from typing import Any
 
 from engine.errors import JobFailed, UsageError
@@ -17,11 +19,22 @@ from engine.mapreduce.store_url import is_store_url
 from engine.mapreduce.units import format_duration, plural
 from engine.runtime.system import usable_cores
 from engine.storage.files import remove_tree
+from engine.terminal import quote
 from engine.testing.kill_tests.job_chaos import experiments
+from engine.testing.kill_tests.job_chaos.accesses import Access, read_accesses
 from engine.testing.kill_tests.job_chaos.call_trace import CLOCK, Call, read_trace
 from engine.testing.kill_tests.job_chaos.differences import RunResult, first_difference, result_of
 from engine.testing.kill_tests.job_chaos.experiments import CONTROL, REPEAT, Experiment
-from engine.testing.kill_tests.job_chaos.fault_plan import TRANSPORTS, Fault, plan_faults
+from engine.testing.kill_tests.job_chaos.fault_plan import (
+    COORDINATOR,
+    KILL,
+    PAUSE,
+    TRANSPORTS,
+    WORKER,
+    Fault,
+    plan_faults,
+)
+from engine.testing.kill_tests.job_chaos.file_contents import Content
 from engine.testing.kill_tests.job_chaos.findings import explain
 from engine.testing.kill_tests.job_chaos.job_run import JobRun, RunTimedOut, run_all
 from engine.testing.kill_tests.job_chaos.side_files import (
@@ -29,6 +42,7 @@ from engine.testing.kill_tests.job_chaos.side_files import (
     describe_side_files,
     read_side_files,
 )
+from engine.testing.kill_tests.job_chaos.unseen_effects import describe_unseen, unseen_accesses
 from engine.testing.kill_tests.job_chaos.variation import Variation
 
 TIMEOUT_SECONDS, TIMEOUT_FACTOR = 120.0, 30
@@ -46,6 +60,10 @@ UNEXPLAINED: dict[str, Any] = {
     "text": "no experiment on the job's methods explains this",
     "advice": "Look for effects outside the job, such as files that a killed task leaves behind; "
     "if it has none, this is a bug in engine: please report it.",
+}
+STOPPED = {
+    "text": "not known, since the test was stopped before it had confirmed one",
+    "advice": "Repeat the test, and let it finish.",
 }
 
 
@@ -102,6 +120,10 @@ class JobChaos:
         """The experiment that explains why two runs gave different results, and its trace."""
         self._control_calls: list[Call] = []
         self._side_files: dict[str, Writes] = {}
+        self._contents: dict[str, Content | None] = {}
+        self._unseen: list[Access] = []
+        self.stopped_by: int | None = None
+        """The signal that has ended the test early."""
 
     def run(
         self, seeds: Iterable[int], *, with_experiments: bool = True, may_repeat: Sequence[str] = ()
@@ -109,7 +131,8 @@ class JobChaos:
         """Run the job without faults, with the faults of each seed, and in experiments; return the
         report. Raises the job's own error if it fails without faults.
 
-        `may_repeat` are paths or globs of files to which the job may write twice.
+        `may_repeat` are paths or globs of files to which the job may write twice, and the
+        addresses of servers that may get a request twice.
         """
         reference = self._reference
         run_all([reference])
@@ -118,7 +141,7 @@ class JobChaos:
         self._note_fallback(reference)
         self._progress(f"undisturbed run: {format_duration(reference.seconds)}")
         expected = result_of(reference)
-        self._side_files["undisturbed"] = read_side_files(reference.folder)
+        self._note_effects(reference)
         manifest = read_manifest(reference.request.out) or {}
         if not any(file["total"] for file in manifest["files"]) and "counters" not in manifest:
             self._undecided.append("The job has no output and no counters: nothing was compared.")
@@ -126,11 +149,14 @@ class JobChaos:
             for seed in seeds:
                 if self._differing is None:
                     self._inject_faults(seed, expected)
+            self._note_missed_faults()
             app = self._request.app
             if with_experiments and (app == "stream" or app not in BUILT_IN):
                 self._run_experiments(expected)
         except RunTimedOut as error:
             self._undecided.append(f"{error}: the job hangs, or needs a higher --patience.")
+        except KeyboardInterrupt as stop:
+            self.stopped_by = getattr(stop, "exit_code", 128 + signal.SIGINT) - 128
         side_files = describe_side_files(self._side_files, may_repeat)
         self._undecided += [
             f"Repeated tasks write twice to {one['paths'][0]}: yield this data as output, or "
@@ -138,7 +164,20 @@ class JobChaos:
             for one in side_files
             if one["written_twice"] and not one["harmless"]
         ]
-        return self._report(manifest) | {"side_files": side_files}
+        unseen = describe_unseen(self._unseen, may_repeat)
+        self._undecided += [
+            f"The test cannot see what a repeated task does, since {one['text']}: if the job only "
+            f"reads there, or duplicates do no harm, add `--may-repeat {quote(one['name'])}`."
+            for one in unseen
+            if not one["harmless"]
+        ]
+        return self._report(manifest) | {"side_files": side_files, "unseen_effects": unseen}
+
+    def _note_effects(self, run: JobRun) -> None:
+        """Note what a run did outside its output."""
+        journal, name = read_accesses(run.folder), os.path.basename(run.folder)
+        self._side_files[name] = read_side_files(journal, run.folder, self._contents)
+        self._unseen += unseen_accesses(journal, sees_programs=run.sees_programs)
 
     def _run_all(self, runs: list[JobRun]) -> list[RunResult]:
         """Execute the runs and return their results. Raises an error if the results cannot be
@@ -191,15 +230,25 @@ class JobChaos:
                 entry["equal"] = self._run_all([run]) == [expected]
             finally:
                 entry["faults"] = _describe_faults(run)
-            self._side_files[name] = read_side_files(run.folder)
+            if not entry["equal"]:
+                self._differing = self._reference, run
+            self._note_effects(run)
             hits = plural(len(run.hits), "fault")
             self._progress(f"{name}: {hits} over {transport}, {_OUTCOMES[entry['equal']]}")
             if not run.hits:
                 self._undecided.append(f"No fault hit the job in {name}.")
             if not entry["equal"]:
-                self._differing = self._reference, run
                 return
             remove_tree(run.folder)
+
+    def _note_missed_faults(self) -> None:
+        """Make the verdict "undecided" unless kills and pauses hit workers and the coordinator."""
+        faults = [fault for run in self._runs for fault in run["faults"]]
+        hits = {(one["kind"], one["target"]) for one in faults if one["hit"]}
+        kinds = product((KILL, PAUSE), (WORKER, COORDINATOR))
+        missed = [f"{kind} of a {target}" for kind, target in kinds if (kind, target) not in hits]
+        if faults and missed and not self._differing and not self._reference.fallback:
+            self._undecided.append(f"No {' and no '.join(missed)} took place: try another --seed.")
 
     # --- experiments ---
 
@@ -219,9 +268,10 @@ class JobChaos:
                 at_limit = found.has_failed and experiment.cause == experiments.ELAPSED_TIME
                 is_equal = None if at_limit else found == result
                 self._experiments.append({"name": experiment.name, "equal": is_equal})
+                if is_equal is False:
+                    self._differing = control, run  # in case that the next runs do not end
                 self._progress(f"experiment {experiment.name}: {_OUTCOMES[is_equal]}")
                 if is_equal is False:
-                    self._differing = control, run  # in case that the next runs time out
                     self._differing = control, self._find_cause(experiment, run, result)
                     return
                 remove_tree(run.folder)
@@ -294,7 +344,9 @@ class JobChaos:
             one, other = difference["runs"]
             used = f"The run {one} used {first.transport}, and {other} used {second.transport}."
             cause = UNEXPLAINED | {"evidence": [used]}
-            if self._finding is not None:
+            if self.stopped_by:
+                cause |= STOPPED
+            elif self._finding is not None:
                 steps = self._reference.steps
                 cause = explain(self._finding[0], control, varied, steps, difference)
         if difference:

@@ -1,14 +1,13 @@
 """Detects whether repeated tasks write twice to side files: files that a job's own code writes
 besides its output.
 
-An audit hook in each process of a run notes the size of such a file before it is opened. After the
-run, the added lines are counted per place in the job's code, since the names of the files may
-differ between runs.
+The journal of `accesses` has the size of such a file before it was opened. After the run, the added
+lines are counted per place in the job's code, since the names of the files may differ between runs.
 
 The job *wrote twice* in any of these cases:
 
 * a run under faults appended to an existing file;
-* every run under faults grew a file that it updated in place;
+* a run under faults changed the content of an existing file in place, as in a database;
 * a run under faults left more lines in new files than the undisturbed run.
 
 A file is a harmless cache if it gets each entry once, or if the job creates it and reads it again.
@@ -16,53 +15,40 @@ A file is a harmless cache if it gets each entry once, or if the job creates it 
 
 from __future__ import annotations
 
-import json
 import os
 import re
-import sys
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
-from types import FrameType
 from typing import Any
 
-from engine.mapreduce.loading.job_sources import ENGINE_FOLDER, is_user_file
 from engine.mapreduce.units import plural
 from engine.record import Record
+from engine.testing.kill_tests.job_chaos.accesses import (
+    APPEND,
+    CONNECT,
+    READ,
+    REPLACE,
+    START,
+    TEMPORARY,
+    UPDATE,
+    Access,
+    file_state,
+)
+from engine.testing.kill_tests.job_chaos.file_contents import SQLITE_LOGS, Content, content_of
 
-JOURNAL = "side-files"
-APPEND, REPLACE, UPDATE, READ, TEMPORARY = "append", "replace", "update", "read", "temporary"
 LOG, CACHE, ALLOWED = "a log", "a cache", "allowed by --may-repeat"
 """Reasons why repeated writes are harmless."""
 _PURPOSES = dict.fromkeys(("log", "logs", "logfile", "debug", "progress", "trace"), LOG) | {
     "cache": CACHE
 }
 """Words in a path that mark the file as a log or a cache, to which repeated writes are harmless."""
-_EVENTS = {
-    "open": (0, ""),
-    "os.rename": (1, REPLACE),
-    "sqlite3.connect": (0, UPDATE),
-    "tempfile.mkdtemp": (0, TEMPORARY),
-    "tempfile.mkstemp": (0, TEMPORARY),
-}
-"""For each audit event of interest: the index of the path among its arguments, and the kind of
-access ("" if the flags of `open` decide)."""
+_COMPANIONS = (*SQLITE_LOGS, "-shm", "-lock")
+"""Endings of the files that SQLite and LMDB keep beside a database. Even a reader changes some."""
 PATHS_SHOWN = 3
-
-
-class Access(Record):
-    """One access of the job's code to a file, as recorded in the run's `side-files` journal.
-    `place` is the function and line that made it."""
-
-    path: str
-    kind: str
-    place: str
-    by_logging: bool
-    before: list[int] | None
-    """Size and modification time of the file before the access; None if it did not exist."""
 
 
 class Written(Record):
@@ -71,89 +57,26 @@ class Written(Record):
     path: str
     kind: str
     lines: int
-    """Lines that the file has gained; 0 if an existing file was replaced."""
+    """Lines or rows that the file has gained; 0 if an existing file was replaced."""
     is_new: bool
     purpose: str
+    is_altered: bool = False
+    """True if the file was updated in place, and its content is not what an earlier run left."""
 
 
 Writes = dict[str, list[Written]]
 """The files that a job's own code wrote in one run, by the place in the code that wrote them."""
 
 
-# --- in the processes of a run -------------------------------------------------------------------
+def read_side_files(
+    journal: Sequence[Access], folder: str, contents: dict[str, Content | None]
+) -> Writes:
+    """Return the files that the job wrote during the run in `folder`, and how much each grew. Call
+    it before the next run changes these files.
 
-
-@cache  # a worker that was forked from the coordinator already has the hook
-def record_side_files(folder: str) -> None:
-    """Install an audit hook that records which files the job's own code opens in this process. The
-    records go to a journal in `folder`."""
-    noted: dict[str, set[tuple[str, str]]] = {}
-    # Open the journal now instead of in the hook. A worker watches for files that are opened while
-    # it imports the job, and would blame this one on the job.
-    journal = os.open(os.path.join(folder, JOURNAL), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666)
-
-    def hook(event: str, arguments: tuple[Any, ...]) -> None:
-        if event not in _EVENTS:
-            return
-        position, kind = _EVENTS[event]
-        with suppress(OSError, TypeError, ValueError):  # a descriptor, or a path that will fail
-            path = os.path.abspath(os.fsdecode(arguments[position]))
-            kind = kind or _kind_of(arguments[2])
-            if kind == READ and path not in noted:
-                return
-            place, by_logging = _caller(sys._getframe(1))
-            if place and (kind, place) not in noted.setdefault(path, set()):
-                access = Access(os.path.realpath(path), kind, place, by_logging, _state(path))
-                os.write(journal, b"\n" + json.dumps(access).encode())
-                noted[path].add((kind, place))
-
-    sys.addaudithook(hook)
-
-
-def _kind_of(flags: int) -> str:
-    if not flags & (os.O_WRONLY | os.O_RDWR):
-        return READ
-    if flags & (os.O_TRUNC | os.O_EXCL):
-        return REPLACE
-    return APPEND if flags & os.O_APPEND else UPDATE
-
-
-def _caller(frame: FrameType | None) -> tuple[str, bool]:
-    """Return the place in the job's code that led to this frame ("" if none did), and whether the
-    call went through `logging`."""
-    by_logging = False
-    while frame is not None:
-        code = frame.f_code
-        if code.co_filename.startswith((ENGINE_FOLDER, "<frozen importlib")):
-            break
-        if is_user_file(code.co_filename):
-            name = os.path.basename(code.co_filename)
-            return f"{code.co_name} ({name}, line {frame.f_lineno})", by_logging
-        by_logging |= frame.f_globals.get("__package__") == "logging"
-        frame = frame.f_back
-    return "", False
-
-
-def _state(path: str) -> list[int] | None:
-    try:
-        status = os.stat(path)
-    except OSError:
-        return None
-    return [status.st_size, status.st_mtime_ns]
-
-
-# --- after a run ---------------------------------------------------------------------------------
-
-
-def read_side_files(folder: str) -> Writes:
-    """Return the files that the job's own code wrote during the run in `folder`, and how much each
-    grew. Call it before the next run changes these files."""
-    files: dict[str, list[Access]] = {}
-    with suppress(FileNotFoundError), open(os.path.join(folder, JOURNAL), "rb") as journal:
-        for line in journal:
-            with suppress(ValueError):  # a killed worker may have left half a line
-                access = Access(*json.loads(line))
-                files.setdefault(access.path, []).append(access)
+    `contents` has what earlier runs left in the files that they updated in place, and is updated.
+    """
+    files = _by_file(journal)
     temporary = {path for path, accesses in files.items() if accesses[0].kind == TEMPORARY}
     temporary.add(os.path.realpath(folder))
     transient = _transient_places(files)
@@ -166,14 +89,48 @@ def read_side_files(folder: str) -> Writes:
     }
     writes: Writes = {}
     for path, accesses in files.items():
-        is_changed = os.path.isfile(path) and _state(path) != accesses[0].before
-        if is_changed and temporary.isdisjoint((path, *map(str, Path(path).parents))):
-            written = _written(path, accesses)
-            if accesses[0].place in caching:
-                written = written._replace(purpose=CACHE)
-            for place in sorted({one.place for one in accesses if one.kind != READ} - transient):
-                writes.setdefault(place, []).append(written)
+        if not os.path.isfile(path) or temporary & {path, *map(str, Path(path).parents)}:
+            continue
+        state = file_state(path) or []
+        is_changed, has_log = state != accesses[0].before, bool(state[2:])
+        written = _written(path, accesses) if is_changed else None
+        # A later reader may move the log of a database into it, which changes no row.
+        if has_log or (written and (written.kind == UPDATE or path in contents)):
+            before, contents[path] = contents.get(path), content_of(path, folder)
+            written = written and _compared(written, before, contents[path])
+        if written is None:
+            continue
+        if accesses[0].kind == REPLACE and accesses[0].place in caching:
+            written = written._replace(purpose=CACHE)
+        places = {one.place for one in accesses if one.kind != READ}
+        for place in sorted(places - transient if written.is_new else places):
+            writes.setdefault(place, []).append(written)
     return writes
+
+
+def _by_file(journal: Sequence[Access]) -> dict[str, list[Access]]:
+    """Return the accesses to each file, without the kernel's reports of those of Python code."""
+    known = {(one.path, one.kind) for one in journal if not one.is_native}
+    files: dict[str, list[Access]] = {}
+    for one in journal:
+        is_copy = one.is_native and (one.path, one.kind) in known
+        if one.kind not in (CONNECT, START) and not is_copy:
+            files.setdefault(one.path, []).append(one)
+
+    def is_companion(path: str) -> bool:
+        if path.endswith(_COMPANIONS):
+            return path.rpartition("-")[0] in files
+        return path.endswith("/lock.mdb")
+
+    return {path: accesses for path, accesses in files.items() if not is_companion(path)}
+
+
+def _compared(written: Written, before: Content | None, after: Content | None) -> Written:
+    if after and after.rows is not None:
+        known = 0 if written.is_new else before and before.rows
+        written = written._replace(lines=0 if known is None else max(0, after.rows - known))
+    is_updated = written.kind == UPDATE and (before is not None or not written.is_new)
+    return written._replace(is_altered=is_updated and (after is None or after != before))
 
 
 def _transient_places(files: Mapping[str, list[Access]]) -> set[str]:
@@ -227,7 +184,7 @@ def describe_side_files(runs: Mapping[str, Writes], allowed: Sequence[str]) -> l
     for name, writes in runs.items():
         for place, files in writes.items():
             for one in files:
-                purpose = one.purpose or (ALLOWED if _matches(one.path, allowed) else "")
+                purpose = one.purpose or (ALLOWED if matches(one.path, allowed) else "")
                 groups.setdefault((place, purpose), {run: [] for run in runs})[name].append(one)
     return [_describe(*key, group) for key, group in groups.items()]
 
@@ -235,26 +192,30 @@ def describe_side_files(runs: Mapping[str, Writes], allowed: Sequence[str]) -> l
 def _describe(place: str, purpose: str, runs: dict[str, list[Written]]) -> dict[str, Any]:
     lines = {name: sum(one.lines for one in files) for name, files in runs.items()}
     first, *others = runs
-    # An update in place, as of a database, may grow a file once without repeating anything.
-    always_grows = all(any(one.lines and not one.is_new for one in runs[name]) for name in others)
     repeated = [
         one
         for name in others
         for one in runs[name]
-        if one.lines
-        and (one.kind != UPDATE or always_grows)
-        and (not one.is_new or lines[name] > lines[first] > 0)
+        if one.is_altered
+        or (one.lines and one.is_new and lines[name] > lines[first] > 0)
+        or (one.lines and not one.is_new and one.kind != UPDATE)
     ]
     files = repeated or [one for files in runs.values() for one in files]
     paths = sorted({one.path.removeprefix(os.path.join(os.getcwd(), "")) for one in files})
     names = paths[0] + (f" and {plural(len(paths) - 1, 'other file')}" if paths[1:] else "")
-    if repeated:
+    remark = f" ({purpose})" if purpose else ""
+    if any(one.is_altered for one in repeated):
+        run = next(name for name in others if any(one.is_altered for one in runs[name]))
+        text = f"{place} changed {names}{remark} again in {run}, which only repeats earlier work"
+    elif repeated:
         worst = max(others, key=lines.__getitem__)
         text = (
-            f"{place} wrote twice to {names}{f' ({purpose})' if purpose else ''}: "
+            f"{place} wrote twice to {names}{remark}: "
             f"{plural(lines[first], 'line')} in the undisturbed run, "
             f"and {lines[worst]:,} more in {worst}"
         )
+    elif all(one.kind == UPDATE for one in files):
+        text = f"{place} updated {names}, but nothing twice"
     elif any(one.kind != APPEND for one in files):
         text = f"{place} wrote {names}, whose content is not compared"
     else:
@@ -269,7 +230,7 @@ def _describe(place: str, purpose: str, runs: dict[str, list[Written]]) -> dict[
     }
 
 
-def _matches(path: str, patterns: Sequence[str]) -> bool:
+def matches(path: str, patterns: Sequence[str]) -> bool:
     """Return whether a file, or a folder above it, matches one of these paths or globs."""
     return any(
         name == pattern or fnmatchcase(os.path.relpath(name), os.path.relpath(pattern))
