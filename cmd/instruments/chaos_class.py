@@ -14,8 +14,7 @@ from engine.terminal import print_progress
 from engine.testing.fault_report import EvidenceFolder
 from engine_cmd.flags import Parser
 from engine_cmd.instruments import chaos_store
-from engine_cmd.instruments.reporting import print_report
-from engine_cmd.instruments.verdicts import StoppedBySignal
+from engine_cmd.instruments.stopped import print_outcome
 
 DESCRIPTION = """\
 Run a replicated class under faults, with random calls. Its replicas must agree, and must answer
@@ -33,6 +32,8 @@ SECONDS, REPLICAS = 20, 3
 FIRST_FAULTS = ("snapshot:all", "kill:leader")
 """Faults with which every run begins. They restart a replica from a snapshot, which reveals state
 that the class keeps outside its object and so loses."""
+UNFIT_FAULTS = ("slow-links",)
+"""Faults that put and get keys, which a class does not have."""
 
 
 def parser() -> Parser:
@@ -60,12 +61,11 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
     from engine.replicated.definition import load_class
     from engine.replicated.fingerprint import ReachedCode
     from engine.testing.chaos.fault_plan import Fault
-    from engine.testing.chaos.invariants import WrongData
     from engine.testing.kill_tests.class_calls import calls_of_function, generated_calls
     from engine.testing.kill_tests.class_chaos import ClassChaosRun
     from engine_cmd.raft.replicated import export_class
 
-    config = chaos_store.configure(flags, SECONDS, REPLICAS)
+    config = chaos_store.configure(flags, SECONDS, REPLICAS, UNFIT_FAULTS)
     if config.sharded:
         raise UsageError("A class is not sharded: leave out the faults of shards.")
     if not flags.plan and not flags.only:
@@ -82,15 +82,12 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
     with EvidenceFolder(flags.evidence, f"{definition.name}.chaos") as evidence:
         config = config._replace(folder=evidence.create())
         chaos = ClassChaosRun(config, print_progress, definition, name, calls)
-        ended_by = chaos_store.run_until_signal(chaos)
-        # Ctrl-C also ends replicas, which is no failure of the class.
-        if ended_by and not any(isinstance(one, WrongData) for one in chaos.shared.violations):
-            raise StoppedBySignal(ended_by[0])
+        stopped_by = chaos_store.run_until_signal(chaos)
         folder = evidence.keep(chaos.verdict != "ok")
     passed = f"{definition.name} passed: its replicas agree, and its history is linearizable"
     summary = passed if chaos.verdict == "ok" else ""
     report = chaos_store.make_report(parser, argv, chaos, folder, summary, _details(chaos.report()))
-    return print_report(report, as_json=flags.json)
+    return print_outcome(report, stopped_by, as_json=flags.json)
 
 
 def _details(report: dict[str, Any]) -> Iterator[str]:

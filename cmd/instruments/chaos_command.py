@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from argparse import Namespace
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from math import inf
 from threading import Event
 from typing import TYPE_CHECKING
@@ -16,7 +16,8 @@ from engine.testing.fault_report import EvidenceFolder, FaultReport
 from engine_cmd.flags import Parser, float_between
 from engine_cmd.instruments.arguments import require_program
 from engine_cmd.instruments.chaos_store import add_common_flags, check_replicas
-from engine_cmd.instruments.reporting import print_report, repeat_command
+from engine_cmd.instruments.reporting import repeat_command
+from engine_cmd.instruments.stopped import print_outcome
 from engine_cmd.instruments.verdicts import CheckFailed, StoppedBySignal, stop_on_signals
 
 if TYPE_CHECKING:
@@ -46,8 +47,8 @@ examples:
   engine chaos --sharded --only kill,move --seed 7 -- pytest test_orders.py
 
 The exit code is 0 if the program succeeded despite the errors that the faults caused, and 1 if it
-or its check failed. It is 5 if the program saw no such error, so that nothing was tested.
-docs/instruments/kill-tests.md lists the faults.
+or its check failed. It is 5 if the program saw no such error, or if a fault of --only never took
+place. docs/instruments/kill-tests.md lists the faults.
 """
 
 
@@ -83,21 +84,22 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
     check_replicas(flags.replicas or REPLICAS)
     require_program(command, "engine chaos")
     with EvidenceFolder(flags.evidence, "client.chaos") as evidence:
-        program, check_code = _run_program(command, flags, kinds, seed, evidence)
-        verdict, reason = _verdict(program, kinds, check_code)
+        program, check_code, stopped_by = _run_program(command, flags, kinds, seed, evidence)
+        verdict, reason = _verdict(program, kinds, only, check_code)
         folder = evidence.keep(verdict == "failed")
-    details = [*_causes(program.events)] if verdict == "failed" else []
+    details = [*_causes(program.events)] if verdict == "failed" or stopped_by else []
     repeat = repeat_command(parser, argv, seed=seed)
     result = {"command": command, **_figures(program), "check_exit_code": check_code}
     report = FaultReport(verdict, reason, seed, details, folder, repeat, result)
-    return print_report(report, as_json=flags.json)
+    return print_outcome(report, stopped_by, as_json=flags.json)
 
 
 def _run_program(
     command: list[str], flags: Namespace, kinds: list[str], seed: int, evidence: EvidenceFolder
-) -> tuple[ProgramRun, int | None]:
+) -> tuple[ProgramRun, int | None, int | None]:
     """Run the user's command against a temporary store under faults, and then its `--check` if the
-    command has succeeded. Return the run, and the check's exit code or None."""
+    command has succeeded. Return the run, the check's exit code, and the signal that stopped the
+    test."""
     from engine.testing.kill_tests.program_run import ProgramRun, program_faults
     from engine.testing.kill_tests.temporary_store import TemporaryStore
 
@@ -122,7 +124,10 @@ def _run_program(
                 check_code = program.check(flags.check, streams, lambda: ended_by)
             if ended_by:
                 program.interrupt(ended_by[0])
-                raise StoppedBySignal(ended_by[0])
+                # A signal to all processes, as at a shutdown, is no failure of theirs.
+                by_signal = (-ended_by[0], 128 + ended_by[0])
+                program.exit_code = None if program.exit_code in by_signal else program.exit_code
+                check_code = None if check_code in by_signal else check_code
         except (ConnectionFailed, OutcomeUnknown) as error:
             raise CheckFailed(f"There is no verdict, since the store failed: {error}") from None
         finally:
@@ -131,10 +136,12 @@ def _run_program(
                     print(store.logs(), file=file)
     if check_code in CANNOT_RUN:
         raise UsageError(f"The shell cannot run --check {flags.check!a}: correct the command.")
-    return program, check_code
+    return program, check_code, ended_by[0] if ended_by else None
 
 
-def _verdict(program: ProgramRun, kinds: list[str], check_code: int | None) -> tuple[str, str]:
+def _verdict(
+    program: ProgramRun, kinds: list[str], only: Sequence[str], check_code: int | None
+) -> tuple[str, str]:
     """Judge a run of the user's program under faults. Return the verdict, such as "ok" or "failed",
     and a sentence that explains it."""
     from engine.testing.chaos.client_faults.events import NO_FAULT, count_errors
@@ -154,9 +161,13 @@ def _verdict(program: ProgramRun, kinds: list[str], check_code: int | None) -> t
     if any(one.is_hidden for one in program.events):
         lacks += " that its client did not hide"
     if any(one.error and one.fault != NO_FAULT and not one.is_hidden for one in program.events):
-        if errors.kills or not set(kinds) & set(KILL_KINDS):
+        if not errors.kills and set(kinds) & set(KILL_KINDS):
+            lacks = "was never killed"
+        elif missed := program.missed_kinds(only):
+            lacks = f"met no {' and no '.join(missed)}"
+            advice += ", or take that out of --only"
+        else:
             return "ok", f"{subject} succeeded, after {met}"
-        lacks = "was never killed"
     elif set(kinds) == {"quiet"}:
         advice = "quiet injects none, so add another kind to --only"
     elif not program.request_count:

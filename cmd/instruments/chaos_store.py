@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from argparse import Namespace
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import RefusedError, UsageError
@@ -15,10 +15,10 @@ from engine_cmd.flags import Parser, int_between, non_negative_int, print_json
 from engine_cmd.instruments.reporting import (
     evidence_flag,
     patience_flag,
-    print_report,
     repeat_command,
 )
-from engine_cmd.instruments.verdicts import StoppedBySignal, stop_on_signals
+from engine_cmd.instruments.stopped import print_outcome
+from engine_cmd.instruments.verdicts import stop_on_signals
 
 if TYPE_CHECKING:
     from engine.testing.chaos.fault_plan import Fault
@@ -112,9 +112,7 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
     raise_descriptor_limit()  # its clients need more than the 256 that macOS grants at first
     with EvidenceFolder(flags.evidence, "store.chaos") as evidence:
         chaos = ChaosRun(config._replace(folder=evidence.create()), print_progress)
-        ended_by = run_until_signal(chaos)
-        if ended_by and chaos.verdict != "failed":
-            raise StoppedBySignal(ended_by[0])
+        stopped_by = run_until_signal(chaos)
         folder = evidence.keep(chaos.verdict != "ok")
     reasons = {
         "ok": "the store kept its guarantees",
@@ -123,16 +121,16 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
     }
     details = _details(chaos.report(), folder)
     report = make_report(parser, argv, chaos, folder, reasons[chaos.verdict], details)
-    return print_report(report, as_json=flags.json)
+    return print_outcome(report, stopped_by, as_json=flags.json)
 
 
-def run_until_signal(chaos: ChaosRun) -> list[int]:
-    """Run a fault test until it ends or SIGINT or SIGTERM stops it. Return the signals that
-    arrived, if any."""
+def run_until_signal(chaos: ChaosRun) -> int | None:
+    """Run a fault test until it ends or SIGINT or SIGTERM stops it. Return that signal, if one
+    arrived."""
     ended_by, config = stop_on_signals(chaos.stop), chaos.config
     print_progress(f"seed {config.seed}, {config.replicas} replicas, in {config.folder}")
     chaos.run()
-    return ended_by
+    return ended_by[0] if ended_by else None
 
 
 def make_report(
@@ -158,8 +156,11 @@ def make_report(
     return FaultReport(chaos.verdict, reason, seed, lines, folder, repeat, result)
 
 
-def configure(flags: Namespace, seconds: int, replicas: int) -> RunConfig:
-    """Return the configuration for these flags and defaults. Raises EngineError."""
+def configure(
+    flags: Namespace, seconds: int, replicas: int, unfit: Collection[str] = ()
+) -> RunConfig:
+    """Return the configuration for these flags and defaults, without the `unfit` kinds of faults.
+    Raises EngineError."""
     from engine.testing.chaos.fault_plan import LINUX_FAULTS, needs_shards
     from engine.testing.chaos.runner import RunConfig
 
@@ -171,9 +172,14 @@ def configure(flags: Namespace, seconds: int, replicas: int) -> RunConfig:
             raise RefusedError(
                 f"--unsafe {flags.unsafe} breaks the store that it starts: add --i-am-testing."
             )
-    replicas, seed, faults, names, seconds, sharded = _fault_plan(flags, seconds, replicas)
+    replicas, seed, faults, kinds, seconds, sharded = _fault_plan(flags, seconds, replicas, unfit)
+    names = {kind.partition(":")[0] for kind in kinds}
+    # --seconds alone asks for as many kinds as fit into that time.
+    is_sample = flags.plan or (flags.seconds and not flags.only)
     if not IS_LINUX and (refused := sorted(names.intersection(LINUX_FAULTS))):
         raise UsageError(f"The fault {refused[0]} needs Linux: choose others with --only.")
+    if refused := sorted(names.intersection(unfit)):
+        raise UsageError(f"The fault {refused[0]} needs a store, not a class: choose others.")
     check_replicas(replicas)
     return RunConfig(
         flags.evidence,
@@ -185,13 +191,14 @@ def configure(flags: Namespace, seconds: int, replicas: int) -> RunConfig:
         flags.unsafe,
         flags.patience,
         sharded or needs_shards(names),
+        () if is_sample else tuple(kinds),
     )
 
 
 def _fault_plan(
-    flags: Namespace, seconds: int, replicas: int
+    flags: Namespace, seconds: int, replicas: int, unfit: Collection[str]
 ) -> tuple[int, int, Iterable[Fault], set[str], int, bool]:
-    """Return the number of replicas, the seed, the faults, the names of their kinds, the
+    """Return the number of replicas, the seed, the faults, their kinds, the
     duration, and whether a sharded store was requested."""
     import secrets
 
@@ -215,16 +222,17 @@ def _fault_plan(
     seconds = flags.seconds or seconds
     only = flags.only.split(",") if flags.only else ()
     kinds = [check_kind(kind, target_required=False) for kind in only]
-    kinds = kinds or fault_kinds_for("kv", sharded=flags.sharded)
+    kinds = kinds or [
+        one for one in fault_kinds_for("kv", sharded=flags.sharded) if one not in unfit
+    ]
     if not (IS_LINUX or only):
         kinds = [kind for kind in kinds if kind not in LINUX_FAULTS]
         print_progress(f"these faults need Linux, and are left out: {', '.join(LINUX_FAULTS)}")
     seed = flags.seed if flags.seed is not None else secrets.randbelow(1_000_000)
     shortest, longest = WINDOW_SECONDS_MAX
     window = min(longest, max(shortest, seconds / WINDOWS_PER_RUN))
-    names = {kind.partition(":")[0] for kind in kinds}
     replicas = flags.replicas or replicas
-    return replicas, seed, schedule(seed, kinds, window), names, seconds, flags.sharded
+    return replicas, seed, schedule(seed, kinds, window), set(kinds), seconds, flags.sharded
 
 
 # --- output --------------------------------------------------------------------------------------

@@ -116,6 +116,15 @@ def test_store_is_sharded_on_request_and_for_faults_of_shards(tmp_path: Path) ->
     assert is_sharded("--plan", str(path))
 
 
+def test_all_faults_are_required_unless_only_a_duration_is_given() -> None:
+    assert {*configure("--only", "kill:all,ring", "--seconds", "1").required} == {
+        "kill:all",
+        "ring",
+    }
+    assert {"kill", "ring"} < {*configure().required}
+    assert configure("--seconds", "1").required == ()
+
+
 def test_sharded_run_has_all_faults() -> None:
     config = configure("--sharded")
     names = {fault.name for fault in islice(config.faults, 4 * len(FAULT_KINDS))}
@@ -228,6 +237,8 @@ def test_signal_ends_run_without_running_replicas(tmp_path: Path) -> None:
         os.kill(target, signal.SIGTERM)
         out, err = process.communicate()
         assert process.returncode == 128 + signal.SIGTERM, (out, err)
+    assert "\nundecided: SIGTERM stopped the test" in out
+    assert "\nchecked " in out
     assert (tmp_path / "run" / "history.jsonl").stat().st_size
 
 

@@ -144,6 +144,24 @@ def test_failure_counts_the_errors_and_names_their_faults() -> None:
     assert causes == ["unknown outcomes:", "   3 by lost-reply at put 'key\\x1b'"]
 
 
+def test_requested_fault_that_never_took_place_is_no_pass() -> None:
+    writer = sys.executable, "-c", WRITER.replace("sys.exit(3)", ""), None, 1
+    ran = engine("chaos", "--only", "lost-reply,end-watch", "--", *writer)
+    assert (ran.code, "but it met no end-watch: " in ran.out) == (5, True), ran
+
+
+def test_stopped_run_reports_its_errors_and_keeps_its_logs(tmp_path: Path) -> None:
+    flags = "--only", "lost-reply", "--evidence", "run"
+    with chaos(*flags, "--", sys.executable, "-c", WRITER, "None", "1000000") as run:
+        for _ in range(2):  # the second follows the error of the first
+            assert any("lost-reply at put" in line for line in run.stderr)
+        run.terminate()
+        out, _ = run.communicate()
+    assert run.returncode == 128 + signal.SIGTERM
+    assert re.match(r"unknown outcomes:\n.* by lost-reply .*\nundecided: SIGTERM stopped", out), out
+    assert "became leader" in (tmp_path / "run/replicas.log").read_text()
+
+
 def test_default_run_has_an_outage_beyond_the_timeout() -> None:
     with chaos("--", sys.executable, "-c", WRITER, "1", "1000000") as run:
         for fault in ("outage:after at put", "lost-reply at put"):  # only once it has given up

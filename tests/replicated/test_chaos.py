@@ -78,6 +78,29 @@ def test_repeated_command_or_stale_query_is_found(tmp_path, switch, kinds):
     assert "not those of a single object" in report["violations"][0]
 
 
+@pytest.mark.parametrize(
+    ("unsafe", "code", "verdict"),
+    [((), 143, "undecided"), (("--unsafe", "no-dedupe", "--i-am-testing"), 1, "failed")],
+)
+def test_stopped_run_checks_the_answers_so_far(tmp_path, unsafe, code, verdict):
+    stop_at_last_fault = """
+import signal, sys
+from engine.testing.chaos.nemesis import Nemesis
+from engine_cmd.main import main
+
+def inject(self, fault, inject=Nemesis.inject):
+    inject(self, fault, lambda: fault.kind == "kill:all" and signal.raise_signal(signal.SIGTERM))
+
+Nemesis.inject = inject
+sys.exit(main(sys.argv[1:]))
+"""
+    faults = plan(tmp_path, *["weather"] * (3 if unsafe else 1), "kill:all", seconds=1.5)
+    ended, report = chaos(tmp_path, "Counter", *faults, *unsafe, code=stop_at_last_fault)
+    assert (ended, report["verdict"]) == (code, verdict), report
+    assert ("not those of a single object" if unsafe else "SIGTERM stopped") in report["error"]
+    assert bool([*tmp_path.glob("Counter.chaos-*/replicas/*.log")]) == bool(unsafe)
+
+
 def test_class_attribute_is_blamed_and_no_answer(tmp_path):
     model = f"{CLASSES}:WithClassAttribute"
     flags = *plan(tmp_path, "lead"), "--patience", PATIENCE, "--evidence", "run"
@@ -94,6 +117,11 @@ def test_class_attribute_is_blamed_and_no_answer(tmp_path):
 def test_run_in_which_every_command_raises_is_no_pass(tmp_path):
     code, report = chaos(tmp_path, "Counter", *plan(tmp_path, "lead"), "--calls", "add_text")
     assert (code, report["error"][:38]) == (5, "Every command has raised an exception:")
+
+
+def test_fault_that_needs_keys_is_refused(tmp_path):
+    code, report = chaos(tmp_path, "Counter", "--only", "slow-links")
+    assert (code, "needs a store" in report["error"]) == (2, True)
 
 
 def test_calls_fit_a_type_alias(tmp_path):

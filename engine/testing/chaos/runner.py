@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
 from functools import partial
@@ -60,6 +60,8 @@ RECOVERY_SECONDS = 10.0
 CONVERGENCE_SECONDS = 20.0
 STOP_SECONDS = 30.0
 POLL_SECONDS = 0.05
+TRIES_MAX = 3
+"""Number of times that a run injects a required kind of fault which has no effect."""
 WARMUP_OPERATIONS = 100
 """Number of operations that must be acknowledged before the first fault."""
 PARTITION_SECONDS_MIN = 2.0
@@ -83,6 +85,7 @@ class RunConfig(Record):
     `seconds` is 0. `fault_kind_count` is the number of different kinds among them. `unsafe` names a
     mutant of `engine.testing.chaos.mutants`. `factor` multiplies all timeouts, for slow machines.
     With `sharded` the replicas are the first group of a sharded store, which some faults need.
+    The run goes on after `seconds` until each of the `required` kinds of faults has taken place.
     """
 
     folder: str
@@ -94,6 +97,7 @@ class RunConfig(Record):
     unsafe: str = ""
     factor: float = 1.0
     sharded: bool = False
+    required: tuple[str, ...] = ()
 
 
 class ChaosRun:
@@ -109,7 +113,10 @@ class ChaosRun:
         self.fault_seconds = 0.0
         """Duration of the fault injection."""
         self._slow_syncs = 0
+        self._missing = Counter(dict.fromkeys(config.required, 0))
+        """Number of tries of each required kind of fault that has not taken place yet."""
         self.stopped = False
+        self._found_before_stop = 0
         self.stop_event = Event()
         """Set when the run has to end, for any reason."""
         self._retained_logs: deque[Path] = deque()
@@ -138,6 +145,8 @@ class ChaosRun:
 
     def stop(self) -> None:
         """End the run as soon as nothing is left half done; safe in a signal handler."""
+        if hasattr(self, "shared"):
+            self._found_before_stop = len(self.shared.violations)
         self.stopped = True
         self.stop_event.set()
 
@@ -176,6 +185,10 @@ class ChaosRun:
                 self._save_plan()
             self._slow_syncs = sum(one.injected.slow_syncs for one in self.group.powers.values())
             self._check_after_run()
+        if self.stopped:
+            # The signal may have reached the replicas too, and no fault was healed.
+            found, count = self.shared.violations, self._found_before_stop
+            found[count:] = [one for one in found[count:] if isinstance(one, WrongData)]
         return self.verdict == "ok"
 
     # --- run -------------------------------------------------------------------------------------
@@ -256,6 +269,7 @@ class ChaosRun:
         try:
             for fault in self._next_faults(started_at):
                 self.injected_faults.append(fault)
+                before = self.nemesis.injected.total()
                 try:
                     self.nemesis.inject(fault)
                 except Violation:
@@ -266,6 +280,10 @@ class ChaosRun:
                     self._report_progress(started_at, fault)
                 if self.stopped:
                     return  # stopped during a fault: nothing is healed
+                for kind in self._missing.keys() & {fault.kind, fault.name}:
+                    self._missing[kind] += 1
+                    if self.nemesis.injected.total() > before:
+                        del self._missing[kind]
                 self._check_crashes()
                 self._compare_replicas()
                 self._await_watchers()
@@ -275,9 +293,12 @@ class ChaosRun:
     def _next_faults(self, started_at: float) -> Iterator[Fault]:
         seconds = self.config.seconds
         for fault in self.config.faults:
-            if self.shared.stop_event.is_set() or (seconds and monotonic() - started_at > seconds):
+            is_late = seconds and monotonic() - started_at > seconds
+            due = {kind for kind, tries in self._missing.items() if tries < TRIES_MAX}
+            if self.shared.stop_event.is_set() or (is_late and not due):
                 return
-            yield fault
+            if not is_late or due & {fault.kind, fault.name}:
+                yield fault
 
     def _report_progress(self, started_at: float, fault: Fault) -> None:
         times = self.nemesis.recovery_times
@@ -498,7 +519,8 @@ class ChaosRun:
         self._check_faults()
 
     def _check_faults(self) -> None:
-        if never := sorted(self.nemesis.missed.keys() - self.nemesis.injected.keys()):
+        missed = self.nemesis.missed.keys() - self.nemesis.injected.keys()
+        if never := sorted(missed | self._missing.keys()):
             raise Undecided(f"These faults never had an effect: {', '.join(never)}.")
         if not self.nemesis.injected.keys() - {NO_FAULT}:
             raise Undecided("No fault was injected.")

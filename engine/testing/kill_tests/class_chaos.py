@@ -12,6 +12,7 @@ import re
 import shutil
 from collections import Counter
 from functools import partial
+from math import inf
 from pathlib import Path
 from random import Random
 from threading import Thread
@@ -79,7 +80,9 @@ class ClassChaosRun(ChaosRun):
             self.shared.guard(self._replay)
         # The class can serve as its own model only if its replays agree, because its methods have
         # already run in this process and may have changed global state.
-        if not self.stopped and not self.shared.violations:
+        if self.stopped and not self.shared.violations:
+            self.shared.guard(self._raise_if_repaired)
+        if not self.shared.violations:
             self.shared.guard(self._check_history)
         if self.shared.thread_errors:
             raise self.shared.thread_errors[0]
@@ -135,7 +138,8 @@ class ClassChaosRun(ChaosRun):
                 pass
             except EngineError as error:
                 _raise_if_halted(error)
-                counter = shared.refused
+                # A stop closes the connection while calls are under way.
+                counter = shared.unknown if self.stopped else shared.refused
                 if isinstance(error, NoSpaceError):
                     with shared.lock:
                         shared.refused_for_space += 1
@@ -224,13 +228,19 @@ class ClassChaosRun(ChaosRun):
 
     def _check_history(self) -> None:
         """Check that a single object gives the recorded answers when the calls are applied in the
-        order of their revisions."""
+        order of their revisions. After a stop, check those before the first missing answer."""
         model = ClassModel(self.definition)
         with self.history.open("rb") as file:
             operations = model.read_history(file, str(self.history))
-        if not all(operation.completed for operation in operations):
+        ordered = [operations[n] for n in model.order_of(operations)]
+        if self.stopped:
+            cut = min((one.called for one in operations if not one.completed), default=inf)
+            earlier = (one for one in ordered if (one.returned or 0) < cut)
+            last = max((one.argument.revision for one in earlier), default=-1)
+            ordered = [one for one in ordered if one.argument.revision <= last]
+        elif len(ordered) < len(operations):
             raise Violation("A command got no response after the last fault was healed.")
-        if problem := model.first_problem([operations[n] for n in model.order_of(operations)]):
+        if problem := model.first_problem(ordered):
             raise WrongData(f"The answers are not those of a single object: {problem}.")
 
     def _replay(self) -> None:

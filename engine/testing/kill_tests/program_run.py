@@ -173,6 +173,12 @@ class ProgramRun:
         self._proxy.clients("heal")
         self._read_events()
 
+    def missed_kinds(self, only: Sequence[str]) -> list[str]:
+        """Return those of the names of `--only` for which no fault has taken place."""
+        kinds = [one.kind for one in self.faults] + [one.fault.split()[0] for one in self.events]
+        seen = {NO_FAULT, *kinds, *(kind.partition(":")[0] for kind in kinds)}
+        return [name for name in only if name not in seen]
+
     def check(self, line: str, streams: Sequence[int], stop: Callable[[], object]) -> int | None:
         """Heal the store, run the user's check as a shell command, and return its exit code. Return
         None if `stop()` becomes true first."""

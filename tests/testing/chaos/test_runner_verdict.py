@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from engine.testing.chaos import checker
-from engine.testing.chaos.fault_plan import Fault
+from engine.testing.chaos.fault_plan import Fault, schedule
 from engine.testing.chaos.generator import KeySet
 from engine.testing.chaos.invariants import Undecided, Violation
 from engine.testing.chaos.runner import ChaosRun, RunConfig
@@ -52,6 +52,24 @@ def test_fault_that_never_had_an_effect_leaves_the_run_undecided(run: ChaosRun) 
     run.shared.acknowledged["put"], run.nemesis.missed = 1000, Counter(["kill", "full-disk"])
     run.shared.guard(run._check_traffic)
     assert [*map(str, run.shared.undecided)] == ["These faults never had an effect: full-disk."]
+
+
+def test_run_goes_on_until_each_required_fault_took_place(run: ChaosRun, tmp_path: Path) -> None:
+    kinds = ("kill:leader", "kill:all", "pause", "full-disk")
+    config = RunConfig(str(tmp_path / "late"), 1e-9, 1, 5, schedule(1, kinds, 1), 3, required=kinds)
+    late, nemesis = ChaosRun(config, print), run.nemesis
+    nemesis.injected = Counter()
+
+    def inject(fault: Fault) -> None:
+        (nemesis.missed if fault.name == "full-disk" else nemesis.injected)[fault.name] += 1
+
+    checks = ("_check_crashes", "_compare_replicas", "_await_watchers", "_report_progress")
+    vars(late).update(dict.fromkeys(checks, lambda *_: None), nemesis=nemesis, shared=run.shared)
+    vars(nemesis)["inject"] = inject
+    late._inject_faults()
+    assert (nemesis.injected, nemesis.missed) == ({"kill": 2, "pause": 1}, {"full-disk": 3})
+    with pytest.raises(Undecided, match="never had an effect: full-disk"):
+        late._check_faults()
 
 
 def test_violation_overrides_undecided(run: ChaosRun) -> None:
