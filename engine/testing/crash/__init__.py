@@ -21,6 +21,8 @@ Then the user's check runs in each state:
 * `consumed_files`, `saved_copies`: save the outside files that a run endangers, and put them back.
 * `sandbox`: runs programs on the folder's copy; `sandbox_pool` has one for each core.
 * `checker`: sends each `check_input` to a sandbox; `check_output` finds the reason of a failure.
+* `existing_files`: without a check, finds the files that a crash has emptied or cut short.
+* `state_checks`: has the states checked in a fair order, and repeats those that fail.
 
 With `--failures`, the program runs again:
 
@@ -31,5 +33,7 @@ With `--failures`, the program runs again:
 The whole test:
 
 * `runner`: runs these steps with the given `settings`; `report` and `page` show the result.
+* `coverage`: decides whether enough was tried for the verdict `ok`.
+* `progress` shows the current step, and `stopping` ends the test at a signal.
 * `fixture_aio`: the arguments of the pytest fixture, which may be coroutine functions.
 """

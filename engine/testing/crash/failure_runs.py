@@ -139,6 +139,7 @@ class FailureRuns:
                 group = FailureGroup(cause, run.crash.point, path, run.crash)
                 output = run.outcome.output if run.outcome.exit_code != 0 else ""
                 found[cause, name] = CrashFinding(group, run.problem, output, run.left)
+                self._report.findings.append(found[cause, name])  # in case of an interruption
             found[cause, name].group.states.append(run.number)
             self._report.failed_runs += 1
         for cause, name in list(found):  # on a full disk, an error follows the short write
@@ -155,7 +156,7 @@ class FailureRuns:
         report, started, hung = self._report, 0, set[str]()
         missed, hit = dict[Place, int](), set[Place]()
         for number, (point, injection) in self.plan.items():
-            if self._checker.has_hung:
+            if self._checker.must_stop:
                 break
             if started == self._settings.max_runs:
                 report.notes.append(

@@ -111,6 +111,17 @@ def test_signal_without_a_finding_is_undecided(program, check, words):
     assert (exit_code, words in reason(report)) == (128 + signal.SIGTERM, True), report
 
 
+def test_signal_keeps_the_finding_of_an_earlier_failure():
+    program = f"echo a > data/t || {{ rm data/f; exit 1; }}; {{ echo b || {WAIT}; }} > data/u"
+    exit_code, report = stopped(signal.SIGTERM, program, f"ls data; {OLD_OR_NEW}", "--failures=eio")
+    assert (exit_code, causes(report)) == (1, ["damaged-by-error"])
+
+
+def test_time_limit_ends_the_runs_with_a_failure():
+    report = limited(LOOP, 40, "--failures=eio")
+    assert (causes(report), 0 < report["runs"] < 40) == ([], True)
+
+
 def test_ctrl_c_in_the_fixture_still_interrupts_pytest(engine_crash):
     check = f"test ! -e data/t || {{ kill -INT {os.getpid()}; tail -f /dev/null; }}"
     handler = signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -89,7 +89,7 @@ def test_finding_names_call_error_line_exit_code_reason_and_cure():
         "  printed KeyboardInterrupt",
         "  result  the check exited with code 1",
         "          f is cut",
-        "  cure    commit only after success, not in `finally`, `trap` or a handler of exit",
+        "  cure    keep the old data until the new is complete, also while the program exits early",
         "  state   kept/crash-9",
     ]
     assert (ran.code, Path("kept/crash-9/f").read_text()) == (1, "n")
@@ -301,9 +301,9 @@ def test_outside_file_that_only_a_failed_run_removes_is_put_back():
 
 def test_without_a_check_success_needs_the_undisturbed_result():
     assert causes(failures(SAFE_RENAME, None, "enospc,eio,sigterm")) == []
-    report = failures("echo new > data/t || true; mv data/t data/f", None, "eio")
+    report = failures("echo new > data/t || true; mv data/t data/g", None, "eio")
     assert causes(report) == ["error-ignored"]
-    assert report["findings"][0]["result"] == "f has 0 bytes instead of 4"
+    assert report["findings"][0]["result"] == "g has 0 bytes instead of 4"
 
 
 def test_without_a_check_the_next_run_must_repair_a_failure():
@@ -337,7 +337,7 @@ assert count == 2 or (count == 0 and os.environ['ENGINE_CRASH_EXIT_CODE'] != '0'
 def test_fixture_interrupts_a_function(engine_crash):
     exec(RENAME_IN_FINALLY, names := {})
     script = f"set -e; {SAFE_RENAME}"
-    assert engine_crash("data", script, NEW_AFTER_SUCCESS, failures=True, max_runs=3).runs == 3
+    assert engine_crash("data", script, NEW_AFTER_SUCCESS, failures=True, max_runs=8).runs == 8
     with pytest.raises(pytest.fail.Exception, match="printed KeyboardInterrupt"):
         engine_crash("data", names["save"], OLD_OR_NEW, only="kill", failures="sigint")
 
