@@ -54,6 +54,7 @@ nav:
       - instruments/job-tests.md
       - instruments/servers.md
       - instruments/clusters.md
+      - instruments/workers.md
       - instruments/chaos.md
       - instruments/verify.md
   - Internals:

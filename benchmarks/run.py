@@ -39,6 +39,7 @@ MODULES = {
     "checker": "checker.speed",
     "crash": "checker.crash_states",
     "clusters": "checker.clusters",
+    "workers": "checker.workers",
     "kernels": "kernels.compare",
 }
 

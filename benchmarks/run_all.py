@@ -36,6 +36,7 @@ FULL_OPTIONS = {
     "crowds": "--lanes 1 --rounds 3",
     "queues": "--seconds 2 --jobs 1500 --faults 2",
     "clusters": "--at-once 3",
+    "workers": "--at-once 3",
 }
 """Options with which `--full` runs the benchmarks. A few tables of docs/benchmarks.md need other
 options, such as a downloaded input, and give their own command."""

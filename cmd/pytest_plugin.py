@@ -56,10 +56,10 @@ def engine_crash(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Cras
     an exception or returning False, and may otherwise return only None or True. The report of a
     failure names a folder with the state that failed.
 
-    The keywords `only`, `ignore`, `max_states`, `seed`, `workers`, `timeout`, `failures` and
-    `max_runs` are the flags of `engine crash`. With `failures=True` the function is also run with
-    failing system calls and with signals. The check then finds the function's exit code (1 after an
-    exception) in the environment variable ENGINE_CRASH_EXIT_CODE.
+    The keywords `only`, `ignore`, `max_states`, `seed`, `workers`, `timeout`, `seconds`,
+    `keep_names`, `failures` and `max_runs` are the flags of `engine crash`. With `failures=True`
+    the function is also run with failing system calls and with signals. The check then finds the
+    function's exit code (1 after an exception) in the environment variable ENGINE_CRASH_EXIT_CODE.
 
     `function` and `check` may also be coroutine functions or commands. They run in forked
     processes, so they see the test's variables but cannot change them, and have none of its

@@ -12,6 +12,7 @@ import os
 import re
 import runpy
 import subprocess
+import sys
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -72,11 +73,13 @@ def note_recorder_peaks(run: psutil.Process, peaks: dict[int, int]) -> None:
                     peaks[helper.pid] = int(re.search(r"VmHWM:\s*(\d+)", status)[1])
 
 
-def one_run(name: str, system: System, work: Path) -> dict[str, Any]:
+def one_run(name: str, system: System, file: str, work: Path) -> dict[str, Any]:
     folder, peaks = Path(mkdtemp(prefix=f"{name}-", dir=work)), {}
-    (folder / "cluster.py").write_text(system.code)
-    command = [*engine_command(), "chaos", "--server", "cluster.py", "--json"]
-    variables, began = environment() | {"RAFT_MISTAKE": system.mistake}, time.monotonic()
+    (folder / file).write_text(system.code)
+    command = [*engine_command(), "chaos", "--server", file, "--json"]
+    variables = environment(dict.fromkeys(("RAFT_MISTAKE", "QUEUE_MISTAKE"), system.mistake))
+    variables["PATH"] = f"{Path(sys.executable).parent}:{variables['PATH']}"  # for `celery`
+    began = time.monotonic()
     with open(folder / "report", "wb") as out:
         run = psutil.Popen(
             command, cwd=folder, env=variables, stdout=out, stderr=subprocess.DEVNULL
@@ -116,17 +119,22 @@ def targets_of(runs: dict[str, list[dict[str, Any]]], known: dict[str, System]) 
 
 
 def main() -> int:
-    parser, known = make_parser(__doc__, rounds=10), systems()
+    return judge("clusters", __doc__, systems())
+
+
+def judge(title: str, description: str, known: dict[str, System]) -> int:
+    """Test each system that the command line selects, and print and save the verdicts."""
+    parser = make_parser(description, rounds=10)
     add_names(parser, "--systems", known)
     parser.add_argument("--at-once", type=int, default=1, help="number of concurrent runs")
     options = parser.parse_args()
     print_computer(f", user {os.geteuid()}")
     with (
-        work_folder(options.folder, "clusters") as work,
+        work_folder(options.folder, title) as work,
         ThreadPoolExecutor(options.at_once) as pool,
     ):
         started = [
-            pool.submit(one_run, name, known[name], work)
+            pool.submit(one_run, name, known[name], f"{title}.py", work)
             for number in range(options.rounds)
             for name in options.systems
             if name not in ("raft", *MISTAKES) or number < RAFT_ROUNDS
@@ -141,5 +149,5 @@ def main() -> int:
     targets = targets_of(runs, known)
     print(f"\n{target_lines(targets)}")
     report = {"goals": target_values(targets), "runs": results}
-    save_report(options.folder / "clusters.json", machine, report)
+    save_report(options.folder / f"{title}.json", machine, report)
     return 0

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from engine.testing.kill_tests.server_chaos.cluster import Cluster
     from engine.testing.kill_tests.server_chaos.runner import ServerRun, ServerSettings
 
-NODES, TIMEOUT_SECONDS, WAIT_SECONDS = 3, 30, 60
+NODES, TIMEOUT_SECONDS, WAIT_SECONDS = 3, 30, 45
 SECONDS_OF_CLUSTER, SECONDS_OF_OTHERS = 60, 20
 FAULT_SECONDS_OF_CLUSTER, FAULT_SECONDS_OF_WORKERS, FAULT_SECONDS_OF_ONE_NODE = 10, 5, 1
 DESCRIPTION = """\

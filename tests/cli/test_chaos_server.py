@@ -18,6 +18,7 @@ from typing import Any
 
 import psutil
 import pytest
+from counted_errors import let_errors_take_time
 from raw_redis_client import require_program
 from support import (
     WATCHDOG,
@@ -56,6 +57,14 @@ pytestmark = [
 SERVER = sys.executable, "-S", str(Path(__file__).parents[1] / "testing/programs/resp_server.py")
 CHAOS = "chaos", "--server", f"--seed={first_seed()}", "--fault-seconds=0.1", "--patience=10"
 ONE_ROUND, UNTIL_FAILURE = "--seconds=1", "--seconds=86400"
+SYNC_BY_AIO = """
+import ctypes, os, platform, struct
+call, word = ctypes.CDLL(None).syscall, ctypes.c_long
+setup, submit = (206, 209) if platform.machine() == "x86_64" else (0, 2)
+call(word(setup), word(1), ctypes.byref(context := word()))
+file = os.open(f"{os.environ['ENGINE_SERVER_DIR']}/log", os.O_RDWR | os.O_CREAT)
+call(word(submit), context, word(1), (ctypes.c_char_p * 1)(struct.pack("16xH2xI40x", 2, file)))
+"""
 NOT_TORN = "--only=pause,kill,power-loss"
 
 
@@ -111,7 +120,7 @@ def test_redis_with_everysec_loses_writes_in_a_power_loss() -> None:
     ("flags", "kinds"),
     [
         (["--only=torn-write"], {"torn-write"}),  # Redis passes the other kinds
-        pytest.param([], set(KINDS) - {"partition"}, marks=in_soak),
+        pytest.param([], set(KINDS) - {"partition", "terminate"}, marks=in_soak),
     ],
     ids=["torn-write", "all-faults"],
 )
@@ -173,7 +182,7 @@ def test_lost_write_is_explained_and_saved() -> None:
     ran = chaos(UNTIL_FAILURE, "--only=power-loss", "--", *SERVER, "no-sync")
     lost = re.search(r'failed: lost write: SET (\S+) "(v\d+)" was .* \(power-loss', ran.out)
     assert (ran.code, bool(lost)) == (1, True), ran
-    assert "likely cause: the server replies before the write is synced" in ran.out
+    assert "does not survive the loss of data of log, which was not synced (ext4" in ran.out
     (folder,) = Path().iterdir()
     assert f"evidence in {folder}: data, history.html, history.jsonl, server.log" in ran.out
     assert all(word in (folder / "history.html").read_text() for word in lost.groups())
@@ -189,7 +198,35 @@ def test_server_that_does_not_start_again_shows_its_log() -> None:
     assert ran.code == 1
     assert re.search(r"failed: the server did not start again after fault \d+ \(torn", ran.out)
     assert "the end of its log:\n  the log is damaged\nlikely" in ran.out
-    assert "--only pause,kill,power-loss leaves these out" in ran.out
+    assert "--only without torn-write goes on" in ran.out
+
+
+def test_lost_name_is_called_so_and_the_milder_model_goes_past_it() -> None:
+    server = "--only=power-loss", "--", *SERVER, "no-folder-sync"
+    report = report_of("failed", UNTIL_FAILURE, *server)
+    assert re.search("loss of the names? log.*--keep-names", report["cause"])
+    assert "keeps all names" in report_of("ok", ONE_ROUND, "--keep-names", *server)["reason"]
+
+
+@pytest.mark.parametrize(("variants", "verdict"), [([], "failed"), (["once"], "undecided")])
+def test_server_that_only_errs_is_failed_unless_a_restart_cures_it(
+    variants: list[str], verdict: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    let_errors_take_time(monkeypatch, "damaged")
+    with RedisServer([*SERVER, "errors", *variants], traced=False) as server:
+        test = ServerRun(server, ServerSettings(1, ["kill"], 0, 0, WATCHDOG), Event(), print)
+        test.run()
+    assert (test.verdict, "after fault 1 (kill" in test.reason) == (verdict, True)
+    assert test.reason.startswith("does not recover: ") == (verdict == "failed")
+    assert test.reason.endswith("the last error was ERR the index is damaged")
+
+
+def test_server_with_unseen_syncs_gets_only_the_other_faults() -> None:
+    code = f"{SYNC_BY_AIO}\nimport runpy; runpy.run_path({SERVER[-1]!r}, run_name='__main__')"
+    ran = chaos(ONE_ROUND, "--only=kill,power-loss", "--", sys.executable, "-c", code, "no-sync")
+    assert (ran.code, re.search(r"(?m)^faults   \d+ kill$", ran.out) is not None) == (5, True), ran
+    assert ran.err.index("power losses were not tested") < ran.err.index("1  kill")
+    assert "--only kill tests just those" in ran.out
 
 
 # --- no verdict ----------------------------------------------------------------------------------
@@ -224,7 +261,7 @@ def test_server_that_refuses_all_writes_is_undecided() -> None:
 
 def test_server_that_hangs_in_its_recovery_is_undecided_and_leaves_its_data() -> None:
     def lose_patience(_: FaultEvent) -> None:
-        test._load._timeout = 0.1
+        test.nodes.timeout = 0.1
 
     script = f"[ -e {{dir}}/log ] && exec sleep 100000; exec {shlex.join(SERVER)}"
     with RedisServer(["sh", "-c", script], traced=False) as server:
@@ -232,7 +269,7 @@ def test_server_that_hangs_in_its_recovery_is_undecided_and_leaves_its_data() ->
             server, ServerSettings(1, ["kill"], 0, 0, WATCHDOG), Event(), lose_patience
         )
         test.run()
-        save_evidence(".", test, server)
+        save_evidence(".", test)
     assert (test.verdict, "after fault 1 (kill" in test.reason) == ("undecided", True)
     assert os.listdir("data") == ["log"]
 
@@ -257,7 +294,7 @@ def test_port_of_another_process_gets_no_connection(command: tuple[str, ...]) ->
         (["--nodes=3", "--", "true"], "a command is one node"),
         (["--only=partition", "--", "true"], "A partition needs several nodes"),
         (["missing.py"], "There is no file missing.py"),
-        (["--only=split", "--", "true"], "'split' is no fault for a server: use pause, kill,"),
+        (["--only=split", "--", "true"], "'split' is no fault for a server: use pause, terminate,"),
         (["--", "no-such-server"], "is not an executable file"),
         (["--evidence=..", "--", "true"], "is not empty"),
     ],
@@ -272,7 +309,7 @@ def test_wrong_argument_gets_one_sentence(
 
 @pytest.mark.parametrize(
     ("file", "kinds"),
-    [([], "pause kill power-loss torn-write"), (["cluster.py"], " ".join(KINDS))],
+    [([], "pause terminate kill power-loss torn-write"), (["cluster.py"], " ".join(KINDS))],
 )
 def test_list_has_only_the_faults_that_can_be_chosen(
     file: list[str], kinds: str, capsys: pytest.CaptureFixture[str]
@@ -284,14 +321,19 @@ def test_list_has_only_the_faults_that_can_be_chosen(
 @pytest.mark.parametrize(
     ("command", "message"),
     [
-        (("sh", "-c", r"printf 'bad\033option'; exit 4"), r"bad\\x1boption\n.*exited with code 4"),
+        (
+            ("sh", "-c", r"printf 'bad\033option'; exit 4"),
+            r"bad\\x1boption\n.*\n.*exited with code 4",
+        ),
         ((*SERVER, "no-resp"), "answered SET with b'OK"),
     ],
     ids=["exits", "no-resp"],
 )
 def test_command_that_never_serves_is_refused(command: tuple[str, ...], message: str) -> None:
     ran = chaos("--", *command)
-    assert (ran.code, bool(re.search(message, ran.err)), os.listdir()) == (2, True, []), ran
+    assert (ran.code, bool(re.search(message, ran.err))) == (2, True), ran
+    (folder,) = Path().iterdir()
+    assert (f"logs are in {folder}" in ran.err, (folder / "server.log").exists()) == (True, True)
 
 
 # --- processes -----------------------------------------------------------------------------------
@@ -329,4 +371,4 @@ def test_signal_leaves_nothing_of_a_paused_daemon(number: int, kinds: str) -> No
         finally:
             test.kill()
     eventually(lambda: not any(map(is_running, processes)))
-    assert (folder.parent.exists(), os.listdir()) == (False, [])
+    assert (folder.parent.exists(), len(os.listdir())) == (False, number == signal.SIGINT)

@@ -10,11 +10,13 @@ import signal
 import socket
 import subprocess
 from pathlib import Path
+from threading import Event
 from typing import Any
 
 import psutil
 import pytest
 from code_rules import ROOT
+from counted_errors import let_errors_take_time
 from documented_examples import blocks_of
 from raw_redis_client import require_program
 from support import (
@@ -32,7 +34,9 @@ from support import (
     status_after,
 )
 
+from engine.testing.kill_tests.server_chaos.cluster import FileCluster
 from engine.testing.kill_tests.server_chaos.faults import KINDS
+from engine.testing.kill_tests.server_chaos.runner import ServerRun, ServerSettings
 from engine_cmd.instruments.verdicts import EXIT_CODES
 
 pytestmark = [
@@ -79,6 +83,16 @@ class Client:
         os.rename(file.name, f"{self.folder}/{key}")
 """
 """A file whose client works without its nodes."""
+NEEDS_SCHEMA = """
+def setup(nodes):
+    Client(nodes[0]).put("schema", "1")
+    print("setup", end=" ", file=open("hooks", "a"), flush=True)
+
+def check(nodes):
+    assert Client(nodes[0]).get("schema") == "1"
+    print("check", end=" ", file=open("hooks", "a"), flush=True)
+
+class Client:"""
 
 
 @pytest.fixture(autouse=True)
@@ -238,7 +252,50 @@ def test_signal_leaves_nothing_of_a_cluster(number: int) -> None:
         finally:
             test.kill()
     eventually(lambda: not any(map(is_running, processes)))
-    assert (folder.exists(), os.listdir()) == (False, ["cluster.py"])
+    assert (folder.exists(), len(os.listdir())) == (False, 1 + (number == signal.SIGINT))
+
+
+def test_stopped_test_reports_its_faults_with_the_logs() -> None:
+    Path("cluster.py").write_text(RAFT)
+    command = engine_command(*CHAOS, UNTIL_FAILURE, "--only=kill", "--json")
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, **pipes) as test:
+        try:
+            assert any("kill of n" in line for line in test.stderr)
+            test.terminate()
+            test.terminate()  # as `timeout` does
+            report = json.loads(test.communicate(timeout=WATCHDOG)[0])
+        finally:
+            test.kill()
+    assert (report["verdict"], test.returncode) == ("undecided", 128 + signal.SIGTERM)
+    assert min(len(report["faults"]), report["writes"]) > 0
+    assert {"history.jsonl", "n1.log"} <= set(os.listdir(report["evidence"]))
+
+
+# --- set-up and check ----------------------------------------------------------------------------
+
+
+def test_system_that_is_set_up_once_passes_although_it_is_useless_without_its_files(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    let_errors_take_time(monkeypatch, "no schema")
+    code = changed(RAFT, "\nclass Client:", NEEDS_SCHEMA)
+    get = '        return self.call("get", key)'
+    code = changed(code, get, f'        assert self.call("get", "schema"), "no schema"\n{get}')
+    Path("cluster.py").write_text(code)
+    with FileCluster("cluster.py", WATCHDOG) as cluster:
+        cluster.add_nodes(1, traced=True)
+        test = ServerRun(cluster, ServerSettings(1, ["power-loss"], 0, 0, WATCHDOG), Event(), print)
+        test.run()
+    assert (test.verdict, test.reason) == ("ok", "")
+    assert Path("hooks").read_text() == "setup check "
+
+
+@pytest.mark.parametrize("line", ["assert len(nodes) == 2", "return False"])
+def test_users_check_fails_the_test(line: str) -> None:
+    code = changed(RAFT, "\nclass Client:", f"\ndef check(nodes):\n    {line}\nclass Client:")
+    error = report_of("failed", code, ONE_ROUND, "--nodes=1", "--only=kill")["error"]
+    assert re.match(r"check\(nodes\) failed after fault \d+ .*: AssertionError", error)
 
 
 # --- the network ---------------------------------------------------------------------------------
@@ -246,15 +303,15 @@ def test_signal_leaves_nothing_of_a_cluster(number: int) -> None:
 
 def test_without_namespaces_the_other_faults_run_and_the_verdict_says_so() -> None:
     flags = ONE_ROUND, "--only=partition,kill"
-    report = report_of("ok", RAFT, *flags, start=WITHOUT_NAMESPACES)
+    report = report_of("undecided", RAFT, *flags, start=WITHOUT_NAMESPACES)
     assert {fault["kind"] for fault in report["faults"]} == {"kill"}
-    assert "partitions were not tested" in report["reason"]
+    assert re.match("partitions were not tested.* --only kill tests just those", report["reason"])
     assert "`sudo sysctl user.max_net_namespaces=1000`" in report["reason"]
 
 
 def test_only_partitions_without_namespaces_are_undecided() -> None:
     report = report_of("undecided", RAFT, "--only=partition", start=WITHOUT_NAMESPACES)
-    assert report["error"].startswith("no fault has met a request; partitions were not tested")
+    assert report["error"].startswith("partitions were not tested")
 
 
 @pytest.mark.parametrize(
@@ -292,7 +349,7 @@ def test_client_reaches_no_server_of_the_machine(
 )
 def test_faults_that_meet_no_request_are_undecided(kinds: str, reason: str) -> None:
     error = report_of("undecided", IN_SHARED_FOLDER, ONE_ROUND, f"--only={kinds}")["error"]
-    assert error.startswith("no fault has met a request")
+    assert error.startswith(("no fault has met a request", "partitions were not tested"))
     assert reason in error
 
 
@@ -328,7 +385,8 @@ def test_data_outside_of_the_nodes_folders_is_undecided() -> None:
         ('"sleep 100000"', "None", r"command\(node\) of cluster.py returned None"),
         ('"sleep 100000"', "node.ip", r"a node has no ip, but number, name, .*cluster.py:5"),
         ('"sleep 100000"', '["no-server"]', "'no-server', the program of n1 .* is not an exec"),
-        ('"sleep 100000"', '"exit 3"', r"Node n\d exited with code 3 before any fault"),
+        ("import os", "def setup(node): pass", r"write `def setup\(nodes\)`, or rename it"),
+        ("import os", "def setup(nodes): nod", r"function setup .* mistake: NameError"),
         ("node.shared_dir", "nod.shared_dir", r"NameError: .* \(cluster.py:9\)"),
         ("os.rename", "os.renamed", r"has a mistake: AttributeError: .* \(cluster.py:18\)"),
         ("else None", "else {}", "get returned {} instead of a text, bytes or None"),
@@ -339,13 +397,19 @@ def test_data_outside_of_the_nodes_folders_is_undecided() -> None:
 )
 def test_mistake_in_the_file_gets_one_sentence(old: str, new: str, message: str) -> None:
     code = changed(IN_SHARED_FOLDER, old, new)
-    if "exit 3" in new:  # else the client would write without its nodes
-        code = changed(code, "self.folder = node.shared_dir", "raise ConnectionError")
     ran = chaos(code, UNTIL_FAILURE, "--only=pause", start=())
     (line,) = (one for one in ran.err.splitlines() if not re.match(r"seed | *[\d.]+ s |$", one))
     assert re.search(message, line), line
     assert (ran.code not in EXIT_CODES.values(), os.listdir()) == (True, ["cluster.py"])
     assert ran.code != 70
+
+
+def test_cluster_that_does_not_start_leaves_its_logs() -> None:
+    code = changed(IN_SHARED_FOLDER, '"sleep 100000"', '"echo bad flag; exit 3"')
+    ran = chaos(changed(code, "self.folder = node.shared_dir", "raise ConnectionError"))
+    node = re.search(r"Node (n\d) exited with code 3 before any fault", ran.err)[1]
+    (folder,) = Path().glob("server.chaos-*")
+    assert (ran.code, "bad flag" in (folder / f"{node}.log").read_text()) == (2, True)
 
 
 def test_file_named_like_its_library_imports_that_library() -> None:

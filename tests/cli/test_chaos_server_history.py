@@ -10,6 +10,7 @@ import pytest
 
 from engine.redis.replies import encode_reply
 from engine.testing.kill_tests.server_chaos.clients import InvalidReply, RequestFailed
+from engine.testing.kill_tests.server_chaos.cluster_file import Outline
 from engine.testing.kill_tests.server_chaos.faults import FaultEvent, fault_round
 from engine.testing.kill_tests.server_chaos.load import NoReply
 from engine.testing.kill_tests.server_chaos.problems import BEFORE_FAULTS, of_silence
@@ -153,6 +154,15 @@ def test_round_cuts_off_every_node_and_never_a_majority(count: int) -> None:
     assert all(before != after for before, after in pairwise(rotation.victims))
 
 
+@pytest.mark.parametrize("count", range(2, 8))
+@pytest.mark.parametrize("kind", ["terminate", "kill", "power-loss", "torn-write"])
+def test_first_round_crashes_each_node_alone_a_minority_and_all(kind: str, count: int) -> None:
+    nodes = [f"n{number}" for number in range(count)]
+    groups = [fault.victims[0] for fault in fault_round(count, 1, [kind], nodes, 10)]
+    assert {(node,) for node in nodes} <= set(groups)
+    assert set(map(len, groups)) == {1, max(1, (count - 1) // 2), count}
+
+
 def test_story_shows_when_the_older_value_was_written() -> None:
     history = [A, B, through("n2", read("a", 25))]
     (wrong,) = explain_all(check(history, Register(), explain=True), {"k": history}, [CUT], 0)
@@ -176,15 +186,23 @@ def test_likely_cause_fits_the_violation(history: list[Operation], cause: str) -
     assert cause in likely_cause(wrong, [CUT], 3)
 
 
+def silence(kind: str, error: str, others_work: bool = False) -> NoReply:
+    return NoReply("n1", kind, RequestFailed(error), "k", others_work=others_work)
+
+
 @pytest.mark.parametrize(
     ("error", "when", "text"),
     [
-        (NoReply("n1", "read", "ConnectionRefusedError"), BEFORE_FAULTS, "listen at node.host"),
-        (NoReply("n1", "read", "KeyError"), BEFORE_FAULTS, "None for a missing key"),
-        (NoReply("n2", "write", "no leader"), BEFORE_FAULTS, "must find the leader"),
-        (NoReply("n1", "read", "500", "k"), "after fault 1", "k, unlike others, could not be read"),
+        (silence("read", "ConnectionRefusedError"), BEFORE_FAULTS, "listen at node.host"),
+        (silence("read", "KazooTimeoutError: Connection time-out"), BEFORE_FAULTS, "--patience"),
+        (silence("read", "KeyError"), BEFORE_FAULTS, "None for a missing key"),
+        (silence("read", "no such table"), BEFORE_FAULTS, "def setup(nodes)"),
+        (silence("write", "no leader"), BEFORE_FAULTS, "must find the leader"),
+        (silence("read", "500", others_work=True), "after fault 1", "k, unlike others, could not"),
     ],
 )
 def test_silent_node_gets_advice(error: NoReply, when: str, text: str) -> None:
-    cluster = SimpleNamespace(servers={"n1", "n2", "n3"})
+    cluster = SimpleNamespace(
+        servers={"n1", "n2", "n3"}, is_from_file=True, outline=Outline(), workers=[]
+    )
     assert text in str(of_silence(cluster, error, when, 30))

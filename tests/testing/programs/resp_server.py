@@ -4,6 +4,7 @@ It appends to a log with checksums, and compacts the log at its start and now an
 plant a bug, or change how it runs. It does not set SO_REUSEADDR.
 """
 
+import io
 import os
 import socket
 import sys
@@ -23,6 +24,9 @@ def record(key: bytes, value: bytes) -> bytes:
 class Database:
     def __init__(self) -> None:
         self.values, self.writes, self.lock = {}, 0, threading.Lock()
+        with open(f"{FOLDER}/../starts", "ab") if "errors" in VARIANTS else io.BytesIO() as starts:
+            starts.write(b"x")
+            self.is_broken = starts.tell() > 1 and ("once" not in VARIANTS or starts.tell() == 2)
         if os.path.exists(LOG):
             self.recover()
         self.compact(in_place="recovers-in-place" in VARIANTS)
@@ -70,7 +74,9 @@ def serve(connection: socket.socket, database: Database) -> None:
                 lines = [stream.readline()[:-2] for _ in range(2 * int(header[1:]))]
                 name, key, *values = lines[1::2]
                 with database.lock:
-                    if name == b"GET":
+                    if database.is_broken:
+                        reply = b"-ERR the index is damaged\r\n"
+                    elif name == b"GET":
                         value = database.values.get(key)
                         value = cache.setdefault(key, value) if "caches" in VARIANTS else value
                         reply = b"$%d\r\n%b\r\n" % (len(value), value) if value else b"$-1\r\n"

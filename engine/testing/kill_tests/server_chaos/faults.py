@@ -161,8 +161,8 @@ def role_round(
     for kind, nodes in product(kinds, roles):
         alone = [(node,) for node in rng.sample(nodes, len(nodes))]
         for group in dict.fromkeys([*alone, tuple(nodes)]):
-            limit, writes = round(rng.uniform(0.1, 1) * seconds, 3), rng.randint(10, 25)
-            yield ServerFault(kind, [group], ANY_TIME, [0], writes, limit, rng.getrandbits(32))
+            limit = round(rng.uniform(0.1, 1) * seconds, 3)
+            yield ServerFault(kind, [group], ANY_TIME, [0], 1, limit, rng.getrandbits(32))
 
 
 def _minorities(nodes: Sequence[str], rng: Random) -> list[tuple[str, ...]]:

@@ -66,7 +66,7 @@ class Injector:
     def _isolate(self, fault: ServerFault, victims: tuple[str, ...]) -> None:
         """Partition or pause some nodes for a while."""
         with self._load.clients() as clients:
-            self._load.write(clients, fault.writes)
+            self._load.lead_up_to(clients, fault)
             if fault.kind == PARTITION:
                 self._cluster.cut_off(victims)
             else:
@@ -116,7 +116,7 @@ class Injector:
     def _crash(self, fault: ServerFault, victims: tuple[str, ...], skipped: int) -> None:
         first, rng = self._nodes.servers[victims[0]], Random(fault.seed + skipped)
         with self._load.clients() as clients:
-            self._load.write(clients, fault.writes)
+            self._load.lead_up_to(clients, fault)
             if fault.moment not in (ANY_TIME, IN_RECOVERY):
                 first.aim(fault.moment, skipped)
                 self._load.write(clients, AIM_WRITES_MAX)
@@ -147,7 +147,7 @@ class Injector:
 
         if not self._nodes.terminate(victims, keep_sending) and len(faults) > count:
             faults[-1] = faults[-1]._replace(detail=f"{faults[-1].detail}, ended by SIGKILL")
-        self._nodes.are_running()
+        self._nodes.are_running()  # the run may have been stopped before the signal
         self._end_fault()
 
     def _add_crash(

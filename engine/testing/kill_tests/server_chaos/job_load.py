@@ -6,11 +6,14 @@ workers, whose progress is measured in finished jobs instead of accepted ones.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager, nullcontext
+from random import Random
 from time import monotonic, monotonic_ns
 
 from engine.testing.kill_tests.server_chaos.clients import LoadClient, LoadClients, RequestSource
+from engine.testing.kill_tests.server_chaos.faults import ServerFault
 from engine.testing.kill_tests.server_chaos.helper import NoVerdict
 from engine.testing.kill_tests.server_chaos.jobs import Jobs
 from engine.testing.kill_tests.server_chaos.load import (
@@ -29,7 +32,9 @@ QUIET_SECONDS = 1.0
 WAIT_PARTS = 4
 """Number of parts into which the wait for missing jobs is divided. The workers are restarted
 between them, since some look for abandoned jobs at their start and seldom afterwards."""
-BACKLOG_PER_WORKER, BACKLOG_MAX = 4, 256
+BACKLOG_PER_WORKER, BACKLOG_SECONDS, BACKLOG_MAX = 4, 0.5, 1000
+"""The backlog has this many jobs for each worker. It grows to the number that the workers have
+finished within `BACKLOG_SECONDS`, so that they do not run out while a fault begins."""
 
 
 class JobLoad(Load):
@@ -38,7 +43,7 @@ class JobLoad(Load):
 
     def __init__(self, nodes: Nodes, wait: float, on_progress: Callable[[str], None]) -> None:
         super().__init__(nodes)
-        self._wait, self._on_progress = wait, on_progress
+        self.wait_seconds, self._on_progress = wait, on_progress
         self.jobs = Jobs(self._prefix, self._client_nodes)
         self.waited = 0.0
         """The longest wait for a missing job, in seconds."""
@@ -59,7 +64,9 @@ class JobLoad(Load):
         self._await_jobs(QUIET_SECONDS)
         if not self.jobs.missing:
             return
-        self._on_progress(f"waiting up to {self._wait:g} s for {len(self.jobs.missing)} jobs")
+        self._on_progress(
+            f"waiting up to {self.wait_seconds:.0f} s for {len(self.jobs.missing)} jobs"
+        )
         began = since = monotonic()
         part, fewest = 0, len(self.jobs.missing)
         try:
@@ -68,13 +75,17 @@ class JobLoad(Load):
                 if part:
                     self._restart_workers()
                 part += 1
-                self._await_jobs(since + self._wait * part / WAIT_PARTS - monotonic(), fewest)
+                self._await_jobs(
+                    since + self.wait_seconds * part / WAIT_PARTS - monotonic(), fewest
+                )
                 if len(self.jobs.missing) < fewest:
                     part, fewest, since = 0, len(self.jobs.missing), monotonic()
         finally:
             self.waited = max(self.waited, monotonic() - began)
         if self.jobs.missing:
-            self._nodes.require_steady()
+            self._nodes.require_steady(self.wait_seconds)
+            if not self._nodes.faults:
+                raise self._unfinished()
             self.jobs.blame(len(self._nodes.faults))
             self.is_lost = True
             raise RunEnded
@@ -121,15 +132,18 @@ class JobLoad(Load):
 
     def _await_first_jobs(self) -> None:
         """Raise NoVerdict unless all jobs finish, and are still listed a second time."""
-        for hint in "list each job under the name that submit got", "not remove what it lists":
+        for _ in range(2):
             self._await_jobs(self._nodes.timeout)
             if self.jobs.missing:
-                listed = next((job for one in self.jobs.listings.values() for job in one), None)
-                has = "lists nothing" if listed is None else f"lists {listed!r:.60}"
-                raise NoVerdict(
-                    f"{min(self.jobs.missing)} did not finish within {self._nodes.timeout:g} s "
-                    f"before any fault, and finished() {has}: it must {hint}"
-                )
+                raise self._unfinished()
+
+    def _unfinished(self) -> NoVerdict:
+        listed = next((job for one in self.jobs.listings.values() for job in one), None)
+        example = "nothing" if listed is None else f"names such as {listed!r:.60}"
+        return NoVerdict(
+            f"{min(self.jobs.missing)} did not finish even before any fault; finished() lists "
+            f"{example}: let each call list all finished jobs, by the names that submit got"
+        )
 
     def _await_jobs(self, seconds: float, fewer_than: int = 1) -> None:
         """Wait until fewer than `fewer_than` jobs are missing, or none has finished for `seconds`.
@@ -205,6 +219,7 @@ class WorkerLoad(JobLoad):
         self._stop_workers = stop_workers
         self._backlog = BACKLOG_PER_WORKER * len(self._cluster.workers)
         self._quiet_seconds = self._start_seconds = QUIET_SECONDS
+        self._finish_times: deque[float] = deque(maxlen=BACKLOG_MAX)
         self._active_at = 0.0
         """The time at which a job was last sent or seen to finish."""
         # The clients are kept, since libraries for jobs take long to start.
@@ -232,29 +247,41 @@ class WorkerLoad(JobLoad):
         self._submit(1)
         self._await_first_jobs()
         self._quiet_seconds = max(QUIET_SECONDS, 3 * (monotonic() - began))
+        # Each restart must leave the workers enough time to start and to finish a job.
+        self.wait_seconds = max(
+            self.wait_seconds, WAIT_PARTS * (self._start_seconds + self._quiet_seconds)
+        )
         self.has_worked = True
 
     def check_after_fault(self) -> None:
-        self._await_progress(1, self._trickle)
+        self._await_progress(self._trickle)
         self._await_jobs(self._quiet_seconds)
         self.jobs.blame(len(self._nodes.faults))
 
+    def lead_up_to(self, clients: LoadClients, fault: ServerFault) -> None:
+        self._await_progress(self._request)
+        # The test cannot see when a worker is ready, so it gets the time of the first start. The
+        # random part keeps the fault from always following the end of a job.
+        started_at = min(self._nodes.start_times[node] for node in fault.victims[0])
+        seconds = max(BACKLOG_SECONDS, started_at + self._start_seconds - monotonic())
+        self.wait(clients, seconds + Random(fault.seed).random() * self._quiet_seconds / 3)
+
     def write(self, clients: LoadClients, count: int) -> None:
-        """Keep up the backlog until `count` jobs have finished, or fewer if they are slow."""
-        self._await_progress(count, self._request)
-        self.send(clients)
+        """Send nothing: after a fault, the backlog drains."""
 
     def wait(self, clients: LoadClients, seconds: float) -> None:
         self._exchange(clients, self._request, lambda: 1, seconds)
 
     def count_met(self, clients: LoadClients, victims: Collection[str]) -> int:
         since, unfinished = monotonic_ns(), set(self.jobs.missing).difference(self.jobs.met)
+        seconds = self._quiet_seconds  # the victims may be needed for a listing
         if set(victims).isdisjoint(self._client_nodes):
+            seconds = self._request_timeout(is_patient=True)
 
-            def stale() -> int:
-                return sum(at < since for at in self.jobs.listed_at.values())
+        def stale() -> int:
+            return sum(at < since for at in self.jobs.listed_at.values())
 
-            self._exchange(clients, self._listing, stale, self._request_timeout(is_patient=True))
+        self._exchange(clients, self._listing, stale, seconds)
         return len(unfinished & self.jobs.missing)
 
     def _submit(self, count: int) -> None:
@@ -270,23 +297,18 @@ class WorkerLoad(JobLoad):
             node = self._client_nodes[0]
             raise NoReply(node, WRITE, self._clients.last_errors.get(node))
 
-    def _await_progress(self, count: int, source: RequestSource) -> None:
-        before, enough_at = self.jobs.count_finished(), monotonic() + QUIET_SECONDS
+    def _await_progress(self, source: RequestSource) -> None:
+        before = self.jobs.count_finished()
 
         def missing() -> int:
-            needed = count if monotonic() < enough_at else 1
-            return max(0, before + needed - self.jobs.count_finished())
+            return int(self.jobs.count_finished() <= before)
 
         if not self._exchange(self._clients, source, missing, self._nodes.timeout):
             self._submit(1)
             self.check_after_kind()
 
     def _restart_workers(self) -> None:
-        # A restart must leave the workers enough time to start and to finish a job.
-        if (
-            self._stop_workers
-            and self._wait / WAIT_PARTS > self._start_seconds + self._quiet_seconds
-        ):
+        if self._stop_workers:
             self.restarts += 1
             self._stop_workers(self._cluster.workers)
             self._nodes.start(self._cluster.workers, why="to look for the missing jobs")
@@ -311,6 +333,8 @@ class WorkerLoad(JobLoad):
         before = self.jobs.count_finished()
         super()._record(client, operation)
         if (finished := self.jobs.count_finished() - before) > 0:
-            self._active_at = monotonic()
-        if 2 * finished > self._backlog:  # the workers may have run out of jobs
-            self._backlog = min(BACKLOG_MAX, 2 * self._backlog)
+            self._active_at, times = monotonic(), self._finish_times
+            times.extend([self._active_at] * finished)
+            while times[0] < self._active_at - BACKLOG_SECONDS:
+                times.popleft()
+            self._backlog = max(self._backlog, len(times))

@@ -58,8 +58,10 @@ class Jobs:
         self.met = {job: fault for job, fault in self.met.items() if job in self.missing}
 
     def blame(self, fault: int) -> None:
-        """Attribute the missing jobs to this fault, unless an earlier one has met them."""
-        self.met = dict.fromkeys(self.missing, fault) | self.met
+        """Attribute the missing jobs to this fault, unless an earlier one has met them. The number
+        0 stands for no fault."""
+        if fault:
+            self.met = dict.fromkeys(self.missing, fault) | self.met
 
     def count_finished(self) -> int:
         return len(self.accepted) - len(self.missing)

@@ -17,6 +17,7 @@ from time import monotonic, monotonic_ns
 from engine.closeable import Closeable
 from engine.testing.kill_tests.server_chaos.clients import LoadClient, LoadClients, RequestSource
 from engine.testing.kill_tests.server_chaos.cluster_file import CHECK
+from engine.testing.kill_tests.server_chaos.faults import ServerFault
 from engine.testing.kill_tests.server_chaos.nodes import Nodes
 from engine.testing.kill_tests.server_chaos.workload import WRITE
 from engine.verify.history import Operation
@@ -119,6 +120,10 @@ class Load(Closeable):
         """Return new clients, whose operations are recorded."""
         clients = [one for node in self._client_nodes for one in self._clients_of(node)]
         return LoadClients(clients, self._cluster.connect, self._record)
+
+    def lead_up_to(self, clients: LoadClients, fault: ServerFault) -> None:
+        """Send the requests that come before a fault."""
+        self.write(clients, fault.writes)
 
     def write(self, clients: LoadClients, count: int) -> None:
         """Send random requests until `count` new writes are acknowledged, including at least one

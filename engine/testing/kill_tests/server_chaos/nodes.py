@@ -48,7 +48,7 @@ class Nodes:
         self.exits: list[NodeExited] = []
         """The exits after which a node was started again."""
         self._leaving: Collection[str] = ()
-        self._start_times: dict[str, float] = {}
+        self.start_times: dict[str, float] = {}
 
     def when(self) -> str:
         return f"after {self.faults[-1]}" if self.faults else BEFORE_FAULTS
@@ -61,7 +61,7 @@ class Nodes:
     ) -> None:
         self.starting.update(nodes)
         for node in nodes:
-            self._start_times[node] = monotonic()
+            self.start_times[node] = monotonic()
             self.servers[node].start(why or self.when(), moment, skipped)
 
     def signal(self, nodes: Collection[str], number: int) -> None:
@@ -103,18 +103,18 @@ class Nodes:
                 self._supervise(NodeExited(node, server.exit_code or 0, server.log.last_lines()))
         return True
 
-    def require_steady(self) -> None:
-        """Raise NodeExited if a node is still being restarted again and again."""
-        last = self.exits[-1:]
-        exits = [one for one in self.exits if one.node == last[0].node]
-        if len(exits) > 1 and exits[-2].at > monotonic() - self.timeout / 2:
-            raise last[0]
+    def require_steady(self, seconds: float) -> None:
+        """Raise NodeExited if a node has exited again and again in the second half of a wait that
+        has just failed after `seconds`."""
+        recent = [one for one in self.exits if one.at > monotonic() - seconds / 2]
+        if recent and sum(one.node == recent[-1].node for one in recent) > 1:
+            raise recent[-1]
 
     def _supervise(self, ended: NodeExited) -> None:
         # At first, a node may have started before another one that it needs.
         count = sum(one.node == ended.node for one in self.exits)
         if not self.cluster.workers or (not self.faults and count == FIRST_RESTARTS):
             raise ended
-        if monotonic() > self._start_times[ended.node] + RESTART_SECONDS:
+        if monotonic() > self.start_times[ended.node] + RESTART_SECONDS:
             self.exits.append(ended)
             self.start([ended.node], why=f"after it has exited with code {ended.code}")

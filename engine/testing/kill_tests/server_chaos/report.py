@@ -121,7 +121,7 @@ def _describe_jobs(run: ServerRun, load: JobLoad, result: dict[str, Any]) -> Ite
         fault = run.faults[next(iter(missing)) - 1]
         result["cause"] = cause_of_lost_jobs(fault, run.nodes.cluster.workers)
         result["other_cause"] = (
-            f"the jobs return after more than {run.settings.wait:g} s; shorten that time in the "
+            f"the jobs return after more than {load.wait_seconds:.0f} s; shorten that time in the "
             "system's settings, or raise --wait"
         )
 

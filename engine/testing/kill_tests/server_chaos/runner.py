@@ -172,9 +172,9 @@ class ServerRun:
 
     def _end_by(self, error: Exception) -> None:
         nodes, when = self.nodes, self.nodes.when()
-        if isinstance(error, NoReply | NoVerdict):
+        if isinstance(error, NoReply):
             try:
-                nodes.require_steady()
+                nodes.require_steady(nodes.timeout)
             except NodeExited as exited:
                 error = exited
         self.has_broken_down = isinstance(error, NodeExited | NoReply) or not self.load.has_worked
@@ -221,15 +221,17 @@ class ServerRun:
     def _require_effect(self) -> None:
         """Raise NoVerdict if the run could not have revealed a bug, for example because a kind of
         fault was left out or hit no request."""
-        network, workers = self._cluster.network, set(self._cluster.workers)
+        network, workers = self._cluster.network, self._cluster.workers
         if network and not network.forwarded_packets:
             reason = "no packet passed between the nodes: let them talk through node.host"
             self._leave_out({PARTITION}, "partitions", reason)
         self._require_recordings()
         if self.left_out:
             raise problems.of_left_out(self.left_out, self._kinds)
-        # A single one of several workers may have been idle.
-        met = {one.kind for one in self.faults if one.requests and not set(one.nodes) < workers}
+        faults = self.faults
+        if WORKER in self._cluster.outline.faulty_roles:  # a single worker may have been idle
+            faults = [fault for fault in faults if [*fault.nodes] == workers]
+        met = {fault.kind for fault in faults if fault.requests}
         if missed := [kind for kind in self._kinds if kind not in met]:
             raise problems.of_idle_faults(self._cluster, missed[0])
         if problem := self._cluster.cas_problem():

@@ -26,7 +26,7 @@ def command(node):
     broker = node.cluster[0]
     if node.role == "worker":
         return [sys.executable, __file__, node.name, broker.host, broker.port]
-    options = "--protected-mode no --appendonly yes --appendfsync always".split()
+    options = ["--protected-mode", "no", "--appendonly", "yes", "--appendfsync", "always"]
     return ["redis-server", "--bind", node.host, "--port", node.port, "--dir", node.dir, *options]
 
 
