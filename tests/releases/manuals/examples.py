@@ -29,7 +29,10 @@ FREE_PORT = Edit(
 OWN_SOCKETS = Edit("the folder does not exist", {"/run/me": "$PWD"})
 DETACHED = Edit("it would run until Ctrl-C", {" up ": " up --detach "})
 ONE_LINE = Edit("a session has one line for each command", {"\\\n": ""})
-RANDOM_FOLDER = Edit("the name of the folder is random", {"k2f8x1qa": "…"})
+RANDOM_FOLDER = Edit(
+    "the folder's name is random, and a finding names its loss",
+    {"k2f8x1qa": "…", "before the rename\n": "before the rename\n  lost    data\n…\n"},
+)
 
 WHOLE_PAGES = {
     "docs/jobs/batches": "mapreduce/test_batches.py",
