@@ -96,6 +96,7 @@ class KeyView {
      the longest of all. */
   choose(index, scroll) {
     this.order = this.key.orders[this.key.longest[index] ?? 0];
+    this.details.classList.toggle("pinned", index !== null);
     index ??= this.order.blocked[0];
     const inside = new Set(this.order.operations), bad = new Set(this.order.blocked);
     this.boxes.forEach((group, at) => {

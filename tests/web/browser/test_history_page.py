@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -111,6 +112,9 @@ def test_page_of_a_cluster_shows_its_nodes_and_faults_at_their_times(tmp_path: P
             assert tab.run("document.documentElement.scrollWidth") <= width
         assert violation["what"] in tab.text("#key-0")
         assert tab.run(boxes % ".story")[0][0].splitlines() == violation["story"]
+        line, client = re.findall(r"^Line (\d+), client (\S+):", tab.text("#key-0 .details"))[0]
+        row = json.loads((tmp_path / "run/history.jsonl").read_text().splitlines()[int(line) - 1])
+        assert (row["client"], row["key"]) == (client, violation["key"])
         nodes = dict(tab.run(boxes % ".node"))
         assert [*nodes] == ["n1", "n2", "n3"]
         label = f"{fault['number']}: power-loss"
