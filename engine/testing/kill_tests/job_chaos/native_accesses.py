@@ -44,7 +44,8 @@ def install_filter() -> int | None:
     """Make this process and its descendants wait at the calls of interest. Return the descriptor
     for a `NativeRecorder` in another process, or None if this system has no such filters."""
     version = [*map(int, re.findall(r"\d+", os.uname().release)[:2])]
-    if not IS_LINUX or calls.MACHINE not in CONNECT_NUMBERS or version < [5, 5]:
+    is_linux = IS_LINUX and hasattr(os, "getxattr")
+    if not is_linux or calls.MACHINE not in CONNECT_NUMBERS or version < [5, 5]:
         return None
     architecture = calls.ARCHITECTURES[calls.MACHINE]
     program = [(LOAD, 0, 0, 4), (EQUALS, 1, 0, architecture), ALLOW, (LOAD, 0, 0, 0)]
