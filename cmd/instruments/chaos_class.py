@@ -83,7 +83,7 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
         config = config._replace(folder=evidence.create())
         chaos = ClassChaosRun(config, print_progress, definition, name, calls)
         stopped_by = chaos_store.run_until_signal(chaos)
-        folder = evidence.keep(chaos.verdict != "ok")
+        folder = evidence.keep(chaos.verdict != "ok" or bool(stopped_by))
     passed = f"{definition.name} passed: its replicas agree, and its history is linearizable"
     summary = passed if chaos.verdict == "ok" else ""
     report = chaos_store.make_report(parser, argv, chaos, folder, summary, _details(chaos.report()))

@@ -86,7 +86,7 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
     with EvidenceFolder(flags.evidence, "client.chaos") as evidence:
         program, check_code, stopped_by = _run_program(command, flags, kinds, seed, evidence)
         verdict, reason = _verdict(program, kinds, only, check_code)
-        folder = evidence.keep(verdict == "failed")
+        folder = evidence.keep(verdict == "failed" or bool(stopped_by))
     details = [*_causes(program.events)] if verdict == "failed" or stopped_by else []
     repeat = repeat_command(parser, argv, seed=seed)
     result = {"command": command, **_figures(program), "check_exit_code": check_code}
@@ -131,7 +131,7 @@ def _run_program(
         except (ConnectionFailed, OutcomeUnknown) as error:
             raise CheckFailed(f"There is no verdict, since the store failed: {error}") from None
         finally:
-            if flags.evidence or program.exit_code or check_code:
+            if flags.evidence or program.exit_code or check_code or ended_by:
                 with open(os.path.join(evidence.create(), LOG_FILE), "w", encoding="utf-8") as file:
                     print(store.logs(), file=file)
     if check_code in CANNOT_RUN:

@@ -113,7 +113,7 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
     with EvidenceFolder(flags.evidence, "store.chaos") as evidence:
         chaos = ChaosRun(config._replace(folder=evidence.create()), print_progress)
         stopped_by = run_until_signal(chaos)
-        folder = evidence.keep(chaos.verdict != "ok")
+        folder = evidence.keep(chaos.verdict != "ok" or bool(stopped_by))
     reasons = {
         "ok": "the store kept its guarantees",
         "failed": "the store broke its guarantees",

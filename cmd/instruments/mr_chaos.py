@@ -90,7 +90,7 @@ def _run(argv: list[str]) -> int:
         finally:
             if not os.path.isdir(os.path.join(folder, "undisturbed", "out")):
                 remove_tree(os.path.join(folder, "undisturbed"))
-        kept = evidence.keep(result["verdict"] == "failed")
+        kept = evidence.keep(result["verdict"] == "failed" or bool(chaos.stopped_by))
     result = {"app": flags.app, "seed": seed, "dir": folder if kept else None, **result}
     if result["cause"] and not chaos.stopped_by:
         result["error"] = result["cause"]["text"]

@@ -151,15 +151,15 @@ def test_requested_fault_that_never_took_place_is_no_pass() -> None:
 
 
 def test_stopped_run_reports_its_errors_and_keeps_its_logs(tmp_path: Path) -> None:
-    flags = "--only", "lost-reply", "--evidence", "run"
-    with chaos(*flags, "--", sys.executable, "-c", WRITER, "None", "1000000") as run:
+    with chaos("--only=lost-reply", "--", sys.executable, "-c", WRITER, "None", "1000000") as run:
         for _ in range(2):  # the second follows the error of the first
             assert any("lost-reply at put" in line for line in run.stderr)
         run.terminate()
         out, _ = run.communicate()
     assert run.returncode == 128 + signal.SIGTERM
     assert re.match(r"unknown outcomes:\n.* by lost-reply .*\nundecided: SIGTERM stopped", out), out
-    assert "became leader" in (tmp_path / "run/replicas.log").read_text()
+    (log,) = tmp_path.glob("client.chaos-*/replicas.log")
+    assert "became leader" in log.read_text()
 
 
 def test_default_run_has_an_outage_beyond_the_timeout() -> None:

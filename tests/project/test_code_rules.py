@@ -198,6 +198,7 @@ MAY_USE_LINUX = (
     "engine/testing/chaos/descriptor_exhaustion.py",
     "engine/testing/chaos/power_loss/",
     "engine/testing/crash/",
+    "engine/testing/kill_tests/job_chaos/native_accesses.py",  # used only on Linux
     "engine/testing/kill_tests/server_chaos/",
     # These use Linux only if `has_pidfd`.
     *(

@@ -98,7 +98,7 @@ sys.exit(main(sys.argv[1:]))
     ended, report = chaos(tmp_path, "Counter", *faults, *unsafe, code=stop_at_last_fault)
     assert (ended, report["verdict"]) == (code, verdict), report
     assert ("not those of a single object" if unsafe else "SIGTERM stopped") in report["error"]
-    assert bool([*tmp_path.glob("Counter.chaos-*/replicas/*.log")]) == bool(unsafe)
+    assert [*tmp_path.glob("Counter.chaos-*/replicas/*.log")]
 
 
 def test_class_attribute_is_blamed_and_no_answer(tmp_path):

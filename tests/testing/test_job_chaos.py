@@ -647,7 +647,7 @@ def test_end_of_the_command_leaves_no_paused_process(texts, tmp_path, number):
         except psutil.NoSuchProcess:
             return False
 
-    flags = ["--evidence", "run"] if number == signal.SIGKILL else []  # its folder stays
+    flags = "--evidence", "run"  # its folder stays
     with programs(tmp_path) as start:
         command = start("mr", "chaos", f"{JOBS}:Count", texts, *flags, code=plant)
         until(lambda: any(map(is_paused, command.family())), description="a paused coordinator")
