@@ -34,10 +34,11 @@ examples:
 
 The program and the check see a copy of the folder at the folder's own path. The
 check gets on stdin what the program had printed before the crash, and finds the
-program's exit code in ENGINE_CRASH_EXIT_CODE. --failures runs the program many
-times, so whatever it does outside the folder is repeated. The exit code is 0
-for ok, 1 for failed, and 5 for undecided. After Ctrl-C or SIGTERM the test
-reports its findings; without any, the exit code is 128 plus the signal.
+program's exit code in ENGINE_CRASH_EXIT_CODE. Changes of files outside the folder
+are undone after each run. --failures runs the program many times, so its other
+effects, such as requests to servers, are repeated. The exit code is 0 for ok, 1
+for failed, and 5 for undecided. After Ctrl-C or SIGTERM the test reports its
+findings; without any, the exit code is 128 plus the signal.
 """
 
 

@@ -18,7 +18,8 @@ Then the user's check runs in each state:
 
 * `folders`: reads a tree from a folder, and writes a state to one.
 * `isolation`: mounts a copy over the user's folder, so that the original stays untouched.
-* `consumed_files`, `saved_copies`: save the outside files that a run endangers, and put them back.
+* `outside_observer`, `outside_changes`: log how to undo each change outside the folder.
+* `undo_log`, `backups`: undo these changes after each run, unless another process is in the way.
 * `sandbox`: runs programs on the folder's copy; `sandbox_pool` has one for each core.
 * `checker`: sends each `check_input` to a sandbox; `check_output` finds the reason of a failure.
 * `existing_files`: without a check, finds the files that a crash has emptied or cut short.
@@ -27,6 +28,7 @@ Then the user's check runs in each state:
 With `--failures`, the program runs again:
 
 * `failures`: the errors and signals to inject, their order, and what a failed sync loses.
+* `prepared_files`: the calls on files that are filled outside the folder and then moved in.
 * `injector`: the recorder that makes one call fail, or sends a signal after it.
 * `failure_runs`: makes these runs, has their states checked, and groups those that fail.
 

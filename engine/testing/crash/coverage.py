@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from engine.testing.chaos.power_loss.journal import CUT, SYNC, WRITE
-from engine.testing.crash.failures import planned_injections
+from engine.testing.crash.failures import planned_injections, targets_of
 from engine.testing.crash.report import CrashReport
 from engine.testing.crash.settings import FAILURE_KINDS, KILL, POWER_LOSS, STATES_MIN, TORN
 from engine.testing.crash.tree import ATTRIBUTES, NEW, Undecided, counted
@@ -43,7 +43,8 @@ def require_failures(report: CrashReport, *, is_late: bool) -> None:
     requested, as by default, those that fit none of the program's calls are not needed."""
     settings = report.settings
     missing = {*settings.failures} - {crash.kind for crash in report.crashes}
-    plan = planned_injections(report.operations, (), [*missing], settings.seed)
+    targets = targets_of(report.operations, report.preparations, ())
+    plan = planned_injections(targets, [*missing], settings.seed)
     if lacking := sorted({injection.failure.kind for _, injection in plan}):
         advice = "raise --seconds" if is_late else "raise --max-runs"
         if not is_late and report.runs < settings.max_runs:

@@ -17,11 +17,12 @@ from engine.testing.crash.failures import (
     NO_INJECTION,
     Injection,
     Place,
-    call_of,
+    Target,
     final_state,
     place_of,
     planned_injections,
     target_of,
+    targets_of,
 )
 from engine.testing.crash.findings import FailureGroup
 from engine.testing.crash.report import CrashFinding, CrashReport, source_text
@@ -41,6 +42,7 @@ class FailureRun(Record):
     outcome of the check on them."""
 
     number: int
+    target: Target
     injection: Injection
     crash: Crash
     has_ended: bool
@@ -80,14 +82,10 @@ class FailureRuns:
             for operations in (report.operations, control.operations)
         )
         self._stable = recorded & (repeated | {pattern_of(path) for path, _ in tree.walk()})
-        self._calls = Counter(call_of(operation, self._stable) for operation in control.operations)
-        self._places = {
-            number: place_of(call_of(operation, self._stable), operation.source)
-            for number, operation in enumerate(report.operations, 1)
-        }
-        plan = planned_injections(
-            report.operations, self._stable, self._settings.failures, self._settings.seed
-        )
+        again = targets_of(control.operations, control.preparations, self._stable)
+        self._calls = Counter(target.call for target in again)
+        self._targets = targets_of(report.operations, report.preparations, self._stable)
+        plan = planned_injections(self._targets, self._settings.failures, self._settings.seed)
         self.plan = dict(enumerate(plan, first_number))
 
     def _control_run(self) -> RecordedRun:
@@ -130,7 +128,7 @@ class FailureRuns:
                 kills[run.like_kill].states.append(run.number)
                 self._report.failed_runs += 1
                 continue
-            cause, (_, name) = _cause(run), run.injection.call
+            cause, (_, name) = _cause(run), run.target.place[0]
             if (cause, name) not in found:
                 if run.outcome.has_failed and not self._checker.fails_again(run.left, run.outcome):
                     is_stable = False
@@ -155,7 +153,7 @@ class FailureRuns:
         Afterwards add notes to the report about what was not tested."""
         report, started, hung = self._report, 0, set[str]()
         missed, hit = dict[Place, int](), set[Place]()
-        for number, (point, injection) in self.plan.items():
+        for number, (target, injection) in self.plan.items():
             if self._checker.must_stop:
                 break
             if started == self._settings.max_runs:
@@ -170,7 +168,7 @@ class FailureRuns:
             if is_reached:
                 started += 1
             if is_reached and (run := self.run(number)):
-                hit.add(self._places[run.crash.point])
+                hit.add(run.target.place)
                 report.runs += 1
                 if not run.has_ended:
                     hung.add(injection.failure.text)
@@ -179,8 +177,8 @@ class FailureRuns:
                         f"end within {self._timeout:.3g} s, so that was not tried elsewhere"
                     )
                 yield run
-            missed.setdefault(self._places[point], point)
-        report.places = len({self._places[point] for point, _ in self.plan.values()})
+            missed.setdefault(target.place, target.point)
+        report.places = len({target.place for target, _ in self.plan.values()})
         report.places_hit = len(hit)
         if points := [point for place, point in missed.items() if place not in hit]:
             operation = report.operations[min(points) - 1]
@@ -192,15 +190,16 @@ class FailureRuns:
     def run(self, number: int) -> FailureRun | None:
         """Make the planned run with this number, and check the files that it leaves. Return None if
         the program never reached the call that should fail."""
-        point, injection = self.plan[number]
+        target, injection = self.plan[number]
         run = RecordedRun.of(self._pool.call("rerun", self._timeout, injection, [*self._stable]))
         if not run.hit:
             return None
-        if self._places[point] != (place := place_of(injection.call, run.hit.source)):
+        place = place_of(injection.call, run.hit.source)
+        if target.place != place and not injection.is_prepared:
             # Threads have changed the order of the calls, so the failure hit another place.
-            point = next((n for n, one in self._places.items() if one == place), 0)
-            if not point:
+            if not (others := [one for one in self._targets if one.place == place]):
                 return None
+            target = others[0]
         failure, code = injection.failure, run.outcome.exit_code
         failed_sync = run.hit if injection.call[0] == "sync" and failure.error else None
         state = final_state(self._tree, run.operations, failed_sync)
@@ -211,17 +210,21 @@ class FailureRuns:
             wrong = differences(self._expected, self._settings.without_ignored(state))
             for path in sorted(wrong.keys() & (self._expected.keys() | self._tree.state().keys())):
                 problem = problem or f"{path} {wrong[path]}"
-        crash = Crash(point, (len(run.printed[0]), len(run.printed[1])), failure.kind, failure.text)
+        point, effect, like_kill = target.point, failure.text, None
         later = run.operations[run.hit.point if failure.error else run.hit.point + 1 :]
-        like_kill = None
-        if not later and code != 0:
+        if injection.is_prepared:
+            call = "an allocation" if (verb := injection.call[0]) == "allocate" else f"a {verb}"
+            effect = f"is prepared outside the folder, where {call} {effect}"
+        elif not later and code != 0:
             like_kill = point if failure.signal else point - 1
-        has_ended = code is not None
-        return FailureRun(number, injection, crash, has_ended, left, outcome, problem, like_kill)
+        crash = Crash(point, (len(run.printed[0]), len(run.printed[1])), failure.kind, effect)
+        return FailureRun(
+            number, target, injection, crash, code is not None, left, outcome, problem, like_kill
+        )
 
     def _require_a_hit(self) -> None:
         if not self.plan:
-            if not any(planned_injections(self._report.operations, (), FAILURE_KINDS, 0)):
+            if not any(planned_injections(self._targets, FAILURE_KINDS, 0)):
                 raise Undecided(
                     "the program makes no call that can be made to fail: leave out --failures"
                 )

@@ -15,6 +15,7 @@ from engine.testing.chaos.power_loss.journal import CUT, SYNC, WRITE
 from engine.testing.chaos.power_loss.sectors import PAGE_BYTES
 from engine.testing.crash.contents import Contents
 from engine.testing.crash.crash_states import pattern_of
+from engine.testing.crash.prepared_files import Preparation
 from engine.testing.crash.settings import EIO, ENOSPC, SHORT_WRITE, SIGINT, SIGTERM
 from engine.testing.crash.tree import FileOperation, Source, State, Tree
 
@@ -68,6 +69,22 @@ class Injection(Record):
     def of(cls, message: Sequence[Any]) -> Injection:
         return cls(Failure(*message[0]), *message[1:])
 
+    @property
+    def is_prepared(self) -> bool:
+        """Whether the target is a call on a file that is prepared outside the folder."""
+        return self.call[1].startswith("/")
+
+
+class Target(Record):
+    """A call of the recording into which failures can be injected. `point` is the number of its
+    operation or, for a file outside the folder, of the operation that moves the file in."""
+
+    point: int
+    place: Place
+    call: Call
+    earlier: int
+    size: int
+
 
 NO_INJECTION = Injection(Failure("", "", ()), ("", ""), 0, 0)
 """An injection that matches no system call, for a run without a failure."""
@@ -106,36 +123,50 @@ def place_of(call: Call, source: Source) -> Place:
     return call, source.file or pattern_of(source.program), source.line
 
 
-def planned_injections(
+def targets_of(
     operations: Sequence[FileOperation],
+    preparations: Sequence[Preparation],
     stable_names: Container[str],
-    kinds: Sequence[str],
-    seed: int,
-) -> Iterator[tuple[int, Injection]]:
-    """Yield all injections, each with the number of its operation in the recording.
+) -> list[Target]:
+    """Return the calls of a recording. The calls of one kind that prepare a file outside the folder
+    form one place, with the name and the source of the operation that moves it in."""
+    counts, targets = Counter[Call](), []
+    for verb, name, size, point in preparations:
+        operation, call = operations[point - 1], (verb, name)
+        place = place_of((verb, f"/{call_of(operation, stable_names)[1]}"), operation.source)
+        targets.append(Target(point, place, call, counts[call], size))
+        counts[call] += 1
+    for point, operation in enumerate(operations, 1):
+        call = call_of(operation, stable_names)
+        size = sum(len(detail[1]) for kind, _, detail in operation.steps if kind == WRITE)
+        targets.append(Target(point, place_of(call, operation.source), call, counts[call], size))
+        counts[call] += 1
+    return sorted(targets, key=lambda target: target.point)
+
+
+def planned_injections(
+    targets: Sequence[Target], kinds: Sequence[str], seed: int
+) -> Iterator[tuple[Target, Injection]]:
+    """Yield all injections, each with its target.
 
     The order alternates between places in the program and between kinds of failures, so that a few
-    runs also cover the rare ones. Among the operations from one place, the first is tried first,
-    then the last, and then the others in a random order.
+    runs also cover the rare ones. Among the calls from one place, the first is tried first, then
+    the last, and then the others in a random order.
     """
-    counts, earlier, places = Counter[Call](), {}, defaultdict[Place, list[int]](list)
-    for number, operation in enumerate(operations, 1):
-        call = call_of(operation, stable_names)
-        earlier[number] = counts[call]
-        counts[call] += 1
-        places[place_of(call, operation.source)].append(number)
+    places = defaultdict[Place, list[int]](list)
+    for number, target in enumerate(targets):
+        places[target.place].append(number)
     rng, turns = Random(seed), []
     for position, ((call, *_), numbers) in enumerate(places.items()):
         failures = [one for one in FAILURES if one.kind in kinds and call[0] in one.verbs]
         order = dict.fromkeys([numbers[0], numbers[-1], *rng.sample(numbers, len(numbers))])
         for index, failure in enumerate(failures):
             shift = (index - position) % len(failures)
-            turns += [(turn, shift, number, failure, call) for turn, number in enumerate(order)]
-    for *_, number, failure, call in sorted(turns):
-        steps = operations[number - 1].steps
-        size = sum(len(detail[1]) for kind, _, detail in steps if kind == WRITE)
-        if size > 1 or failure.kind != SHORT_WRITE:
-            yield number, Injection(failure, call, earlier[number], size)
+            turns += [(turn, shift, number, failure) for turn, number in enumerate(order)]
+    for *_, number, failure in sorted(turns):
+        target = targets[number]
+        if target.size > 1 or failure.kind != SHORT_WRITE:
+            yield target, Injection(failure, target.call, target.earlier, target.size)
 
 
 def final_state(tree: Tree, operations: Sequence[FileOperation], failed_sync: Hit | None) -> State:

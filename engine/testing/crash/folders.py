@@ -37,7 +37,7 @@ def contents_of(path: str, stats: os.stat_result, limit: int) -> Contents:
     return NO_CONTENTS
 
 
-def _scan(folder: str) -> Iterator[tuple[str, os.stat_result]]:
+def scan(folder: str) -> Iterator[tuple[str, os.stat_result]]:
     """Yield the path and `lstat` of a folder and everything below it. Each folder is yielded before
     it is listed, so the caller can first make it readable."""
     waiting = [folder]
@@ -53,7 +53,7 @@ def read_tree(folder: str, limit: int = BYTES_MAX) -> Tree:
     more than `limit` bytes or `NAMES_MAX` files."""
     tree, nodes, folders = Tree(), dict[tuple[int, int], int](), dict[str, dict[str, int]]()
     size = 0
-    for count, (path, stats) in enumerate(_scan(folder), 1):
+    for count, (path, stats) in enumerate(scan(folder), 1):
         node = nodes.setdefault(inode_of(stats), len(nodes) + 1)
         tree.attributes[node] = attributes_of(stats)
         if stat.S_ISDIR(stats.st_mode):
@@ -113,7 +113,7 @@ class FolderWriter:
     def _remove_others(self, wanted: State) -> set[str]:
         """Remove the files and folders that differ from `wanted`; return the remaining paths."""
         kept, folders = set(), []
-        for path, stats in _scan(self._folder):
+        for path, stats in scan(self._folder):
             item = wanted.get(path)
             if stat.S_ISDIR(stats.st_mode):
                 if ~stats.st_mode & 0o700:

@@ -10,21 +10,18 @@ from collections.abc import Container, Generator
 from contextlib import ExitStack
 
 from engine.testing.chaos.power_loss.sectors import PAGE_BYTES
-from engine.testing.crash.consumed_files import ConsumedFiles
 from engine.testing.crash.failures import Call, Hit, Injection, call_of, name_of
-from engine.testing.crash.folders import is_within
+from engine.testing.crash.folders import inode_of, is_within
 from engine.testing.crash.isolation import real_name
 from engine.testing.crash.recorder import Recorder
 from engine.testing.crash.sources import PrintedOutput, Stacks
-from engine.testing.crash.tracer import EXECUTE, Observation, StoppedCall, Tracer, read_proc
+from engine.testing.crash.system_calls import RENAME_NOREPLACE
+from engine.testing.crash.tracer import EXECUTE, VECTOR, Observation, StoppedCall, Tracer
 from engine.testing.crash.tree import Tree
 
 FAIL_ON_A_FULL_DISK = ("write", "clone", "allocate", "mkdir")
 """Operations that fail once the simulated disk is full. Creating an empty file and renaming are not
 among them, since they usually still work on a full disk."""
-VECTOR = struct.Struct("QQ")
-VECTORS_MAX = 1024
-RENAME_NOREPLACE = 1
 
 
 class Injector(Recorder):
@@ -40,29 +37,31 @@ class Injector(Recorder):
         copy: str,
         output: PrintedOutput,
         stacks: Stacks,
-        consumed: ConsumedFiles,
         injection: Injection,
         stable_names: Container[str],
-        timeout: float,
-        grace: float,
     ) -> None:
-        super().__init__(folder, tree, copy, output, None, consumed)  # only the hit needs a stack
+        super().__init__(folder, tree, copy, output)  # only the hit needs a stack
         self._source_of, self._injection, self._stable = stacks.source_of, injection, stable_names
         self._earlier = self._counted = 0
         self._is_injected = False
+        self._prepared_inode: tuple[int, int] | None = None
         self.hit: Hit | None = None
-        self.tracer = Tracer(self, timeout, grace)
+        self.tracer: Tracer
+        """The tracer of the run, which the caller must set."""
 
     def observe(self, call: StoppedCall) -> Observation:
         failure = self._injection.failure
         if self._is_injected:
-            if failure.fills_disk and call.verb in FAIL_ON_A_FULL_DISK and self._predict(call):
+            if failure.fills_disk and self._needs_space(call):
                 yield from _fail(call, errno.ENOSPC)
             else:
                 yield from super().observe(call)
             return
-        is_target, point, node = self._is_target(call), len(self.operations), 0
-        if is_target and failure.error:
+        point, node = len(self.operations), 0
+        is_target = self._is_target(call)
+        if is_target and self._injection.is_prepared:
+            is_injected = yield from self._hit_prepared(call)
+        elif is_target and failure.error:
             node = self._node_at(call.path())
             is_injected = yield from _fail(call, failure.error)
         elif is_target and not failure.signal:
@@ -85,8 +84,42 @@ class Injector(Recorder):
         for group in {os.getpgid(one) for one in {self.tracer.pid, caller} & self.tracer.threads}:
             os.killpg(group, number)
 
+    def _hit_prepared(self, call: StoppedCall) -> Generator[int, int | None, bool]:
+        """Inject the failure into a call on a file outside the folder, and return whether that
+        worked."""
+        failure, self._prepared_inode = self._injection.failure, inode_of(os.stat(call.path()))
+        if failure.error:
+            if call.verb == "sync":
+                self._drop_unsynced(call.path())
+            return (yield from _fail(call, failure.error))
+        with ExitStack() as changes:
+            is_hit = bool(failure.signal) or _shorten(call, self._injection.size // 2, changes)
+            yield from super().observe(call)
+            if call.result is None:
+                yield EXECUTE
+        return is_hit and call.result is not None
+
+    def _drop_unsynced(self, path: str) -> None:
+        """Zero the data that a failed sync loses, as if the kernel had dropped it from its cache.
+        The file keeps its time, which shows `OutsideChanges` that no other process has written."""
+        stats = os.stat(path)
+        offset = self._unsynced.pop(inode_of(stats), stats.st_size)
+        os.truncate(path, min(offset, stats.st_size))
+        os.truncate(path, stats.st_size)
+        os.utime(path, ns=(stats.st_atime_ns, stats.st_mtime_ns))
+
+    def _needs_space(self, call: StoppedCall) -> bool:
+        """Return whether a call fails once the disk is full."""
+        if call.verb not in FAIL_ON_A_FULL_DISK:
+            return False
+        stats = self._outside_file(call)
+        return inode_of(stats) == self._prepared_inode if stats else bool(self._predict(call))
+
     def _is_target(self, call: StoppedCall) -> bool:
         _, wanted, earlier, _ = self._injection
+        if self._injection.is_prepared and (stats := self._outside_file(call)):
+            is_wanted = (call.verb, self.prepared.name_of(stats)) == wanted
+            return is_wanted and self.prepared.counts[wanted] == earlier
         return self._count() == earlier and self._predict(call) == wanted
 
     def _count(self) -> int:
@@ -106,7 +139,7 @@ class Injector(Recorder):
             node = self._node_at(call.path()) if call.has("fd") else 0
             if not node or (verb != "sync" and not self._tree.is_file(node)):
                 return None
-            if call.name == "syncfs" or (verb == "write" and not sum(_lengths(call))):
+            if call.name == "syncfs" or (verb == "write" and not sum(call.lengths())):
                 return None
             return verb, name_of(self._path(node), self._stable)
         if verb == "open" and call.number("flags", os.O_CREAT) & os.O_CREAT:
@@ -137,22 +170,13 @@ def _fail(call: StoppedCall, error: int) -> Generator[int, int | None, bool]:
     return result is not None
 
 
-def _lengths(call: StoppedCall) -> list[int]:
-    """Return the lengths of the buffers of a write."""
-    if call.has("count"):
-        return [call.number("count") % (1 << 64)]
-    size = VECTOR.size * min(call.number("vector_count") % (1 << 32), VECTORS_MAX)
-    vectors = read_proc(f"{call.proc}/mem", size, call.number("vectors")).ljust(size, b"\0")
-    return [length for _, length in VECTOR.iter_unpack(vectors)]
-
-
 def _shorten(call: StoppedCall, size: int, changes: ExitStack) -> bool:
     """Change a write's arguments so that it writes only about `size` bytes, and return whether that
     makes it shorter. The arguments are restored when `changes` closes."""
     needs_alignment = hasattr(os, "O_DIRECT") and call.position_and_flags()[1] & os.O_DIRECT
     if size > PAGE_BYTES or needs_alignment:
         size -= size % PAGE_BYTES
-    if not 0 < size < sum(lengths := _lengths(call)):
+    if not 0 < size < sum(lengths := call.lengths()):
         return False
     if call.has("count"):
         changes.enter_context(call.replacing("count", size))

@@ -13,7 +13,7 @@ from collections.abc import Generator
 from engine.errors import RefusedError
 from engine.testing.crash.folders import is_within
 from engine.testing.crash.system_calls import AT_FDCWD, NUMBERS, call_libc
-from engine.testing.crash.tracer import EXECUTE, CallObserver, StoppedCall
+from engine.testing.crash.tracer import EXECUTE, CallObserver, Observation, StoppedCall
 
 NEW_MOUNTS, NEW_USER = 0x20000, 0x10000000
 BIND, ALL_SLAVES = 0x1000, 0x84000
@@ -61,13 +61,18 @@ class MountBorder(CallObserver):
     """Observer that makes renames and hard links work across the mount of `copy` at `folder`.
 
     The kernel refuses them with EXDEV only because of the test's bind mount. So the observer
-    repeats the call itself, on the copy's real path.
+    repeats the call itself, on the copy's real path. `copy` is "" if there is no mount, or if the
+    copy is on another file system than the user's folder.
     """
 
     verbs = frozenset(("rename", "link"))
 
     def __init__(self, folder: str, copy: str = "") -> None:
         self.folder, self._copy = folder, copy
+
+    def observe(self, call: StoppedCall) -> Observation:
+        if call.verb in MountBorder.verbs:
+            yield from self.execute(call)
 
     def execute(self, call: StoppedCall) -> Generator[int, int | None, int | None]:
         """Let the traced thread execute a call, and return its result. A rename or link that fails

@@ -7,6 +7,7 @@ that dies in a call need no special rules.
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import stat
@@ -15,13 +16,13 @@ from collections import Counter
 from engine.testing.chaos.power_loss.journal import CUT, LINK, MKDIR, RENAME, RMDIR, SYNC, WRITE
 from engine.testing.chaos.power_loss.sectors import PAGE_BYTES
 from engine.testing.crash.async_io import AsyncRequests
-from engine.testing.crash.consumed_files import ConsumedFiles
 from engine.testing.crash.contents import Contents
 from engine.testing.crash.folders import attributes_of, contents_of, inode_of, is_within, read_tree
 from engine.testing.crash.isolation import MountBorder, real_name
 from engine.testing.crash.mappings import has_writers, mapped_files
+from engine.testing.crash.prepared_files import FILLING_VERBS, PreparedFiles
 from engine.testing.crash.sources import PrintedOutput, Stacks
-from engine.testing.crash.system_calls import CALLS, PROT_WRITE
+from engine.testing.crash.system_calls import CALLS, PROT_WRITE, RENAME_EXCHANGE
 from engine.testing.crash.tracer import EXECUTE, EXECUTE_BESIDE_OTHERS, Observation, StoppedCall
 from engine.testing.crash.tree import (
     ATTRIBUTES,
@@ -40,7 +41,7 @@ SMALL_MAPPINGS_BYTES = 1 << 18
 """If the memory-mapped files are at most this large in total, they are scanned for changes before
 every traced system call."""
 NAME_VERBS = ("rename", "link", "create", "mkdir", "remove")
-RWF_SYNCS, RWF_APPEND, MS_SYNC, FALLOC_KEEP_SIZE, RENAME_EXCHANGE = 6, 16, 4, 1, 2
+MS_SYNC, FALLOC_KEEP_SIZE = 4, 1
 
 
 def _stat(path: str, *, follow: bool = True) -> os.stat_result | None:
@@ -70,13 +71,14 @@ class Recorder(MountBorder):
         copy: str = "",
         output: PrintedOutput | None = None,
         stacks: Stacks | None = None,
-        consumed: ConsumedFiles | None = None,
     ) -> None:
         super().__init__(folder, copy)
         self._tree, self._output, self._stacks = tree.copy(), output, stacks
-        self._consumed = consumed
         self.operations: list[FileOperation] = []
-        self.written_outside: set[str] = set()
+        self.prepared = PreparedFiles()
+        self.moved_in: list[tuple[str, bool]] = []
+        """The outside paths that were to be renamed or linked into the folder, each with whether
+        that failed because it is on another file system."""
         self.uses_async_io = False
         """True once the program may have changed or synced a file through io_uring or Linux's AIO,
         which is not recorded."""
@@ -138,8 +140,8 @@ class Recorder(MountBorder):
         if call.verb == "protect":
             self._watch_unprotected(call)
             return
-        if self._consumed:
-            self._consumed.before(call)
+        if self._output and (outside := self._outside_file(call)):
+            self.prepared.add(call, outside)
         first = len(self.operations)
         self._compare_mappings_before(call)
         before_call = len(self.operations)
@@ -156,6 +158,14 @@ class Recorder(MountBorder):
             source = yield from self._stacks.source_of(call)
             for index in range(first, end):
                 self.operations[index] = self.operations[index]._replace(source=source)
+
+    def _outside_file(self, call: StoppedCall) -> os.stat_result | None:
+        """Return the status of the file outside the folder that a call fills or syncs, if any."""
+        if call.verb in FILLING_VERBS and call.has("fd") and call.name != "syncfs":
+            stats = _stat(call.path())
+            if stats and stat.S_ISREG(stats.st_mode) and inode_of(stats) not in self._nodes:
+                return stats
+        return None
 
     # --- contents --------------------------------------------------------------------------------
 
@@ -175,14 +185,12 @@ class Recorder(MountBorder):
             return
         if verb == "map" and call.position_and_flags()[1] & os.O_ACCMODE != os.O_RDWR:
             return
-        offset, syncs = _write_target(call, stats.st_size) if verb == "write" else (0, False)
+        offset, syncs = call.write_target(stats.st_size) if verb == "write" else (0, False)
         if not node:
             inode = inode_of(stats)
             if syncs:
                 self._unsynced.pop(inode, None)
             elif verb in ("write", "map", "clone"):
-                if inode not in self._unsynced:
-                    self.written_outside.add(os.path.realpath(path))
                 self._unsynced[inode] = min(offset, self._unsynced.get(inode, offset))
             return
         if stats.st_size != len(self._tree.contents[node]):
@@ -341,7 +349,10 @@ class Recorder(MountBorder):
         if not places:
             return
         printed = self._printed()
-        yield from self.execute(call)
+        result = yield from self.execute(call)
+        is_from_outside = not is_within(paths[0], self.folder) and is_within(paths[-1], self.folder)
+        if is_from_outside and result in (0, -errno.EXDEV):
+            self.moved_in.append((paths[0], bool(result)))
         bindings = [
             (folder, name, old, new)
             for folder, name, old, one in places
@@ -383,6 +394,7 @@ class Recorder(MountBorder):
             else:
                 data = contents_of(path, stats, BYTES_MAX)
                 self._count_bytes(data.stored_bytes)
+                self.prepared.enter(inode, len(self.operations) + 1)
                 synced = self._unsynced.pop(inode, len(data))
                 synced = synced if self._tree.is_file(node) else len(data)
                 self._add((NEW, node, data[:synced]))
@@ -448,15 +460,6 @@ class Recorder(MountBorder):
         if self.uses_async_io:
             reason = "the program uses io_uring or Linux's AIO, so switch that off for the test"
         return Undecided(f"the folder differs from the recording ({difference}): {reason}")
-
-
-def _write_target(call: StoppedCall, size: int) -> tuple[int, bool]:
-    """Return the offset of a write to a file of this size, and whether the write syncs."""
-    position, open_flags = call.position_and_flags()
-    offset, flags = call.number("offset", -1), call.number("flags")
-    if open_flags & os.O_APPEND or flags & RWF_APPEND:
-        offset = size
-    return position if offset < 0 else offset, bool(open_flags & os.O_DSYNC or flags & RWF_SYNCS)
 
 
 def _file_part(call: StoppedCall) -> tuple[str, tuple[int, int] | None]:

@@ -11,6 +11,7 @@ from engine.testing.crash.check_input import CheckInput
 from engine.testing.crash.check_output import LINE_LENGTH, reason_lines
 from engine.testing.crash.crash_states import Crash
 from engine.testing.crash.findings import CAUSES, FailureGroup
+from engine.testing.crash.prepared_files import Preparation
 from engine.testing.crash.settings import FAILURE_KINDS, KILL, CrashSettings
 from engine.testing.crash.tree import FileOperation, Source
 from engine.testing.fault_report import FaultReport
@@ -82,6 +83,7 @@ class CrashReport:
         self.findings: list[CrashFinding] = []
         self.notes: list[str] = []
         self.operations: Sequence[FileOperation] = ()
+        self.preparations: Sequence[Preparation] = ()
         self.printed = b"", b""
         self.crashes: dict[Crash, tuple[int, bool]] = {}
         """For each crash that was tried, the number of the state that it leaves, and whether the

@@ -19,7 +19,6 @@ from engine.testing.crash.progress import Progress
 from engine.testing.crash.report import CrashReport, crash_text
 from engine.testing.crash.sandbox import CheckOutcome, RecordedRun
 from engine.testing.crash.sandbox_pool import SandboxPool
-from engine.testing.crash.saved_copies import notes_on_lost_files
 from engine.testing.crash.settings import KILL, KINDS, CrashSettings
 from engine.testing.crash.state_checks import StateChecks
 from engine.testing.crash.stopping import Stopper
@@ -87,7 +86,7 @@ def _run(
                 test.run(stopper, began)
         finally:
             progress.clear()
-            report.notes[:0] = notes_on_lost_files(pool.store)
+            report.notes += pool.notes
     with stopper.interruptible(), suppress(OSError, RefusedError):
         if changed := differences(tree.state(), read_tree(settings.folder).state()):
             report.notes.append(f"the original of {min(changed)} has changed during the test")
@@ -151,7 +150,7 @@ class _CrashTest:
         run = RecordedRun.of(pool.call("record", checker.timeout))
         report.notes += run.notes
         checker.require(run.outcome, "the program", "without any crash")
-        report.operations = run.operations
+        report.operations, report.preparations = run.operations, run.preparations
         if all(operation.verb.startswith(("sync", "touch")) for operation in report.operations):
             raise Undecided(
                 f"the program changed nothing in {settings.folder}: name the folder that it writes"

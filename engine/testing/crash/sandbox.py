@@ -1,7 +1,8 @@
 """A process that runs the program or its check on a copy of the user's folder.
 
-The test sends it msgpack arrays [name of a method of `Sandbox`, argument, …], and receives [result,
-error].
+The test sends it msgpack arrays [whether it is the only sandbox at work, name of a method of
+`Sandbox`, argument, …]. It receives [result, error, path]. A path means that the request must be
+repeated alone, since it changes that file outside the folder.
 """
 
 from __future__ import annotations
@@ -11,8 +12,9 @@ import signal
 import socket
 import stat
 import sys
+import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from contextlib import suppress
 from functools import partial
 from io import BytesIO
@@ -30,15 +32,17 @@ from engine.runtime.system import adopt_orphans
 from engine.testing.chaos.keeper_process import exit_after
 from engine.testing.crash.check_input import CheckInput
 from engine.testing.crash.check_output import read_ends
-from engine.testing.crash.consumed_files import ConsumedFiles, ConsumptionObserver
 from engine.testing.crash.contents import Contents
 from engine.testing.crash.failures import Hit, Injection
 from engine.testing.crash.folders import FolderWriter, is_within, read_tree
 from engine.testing.crash.injector import Injector
 from engine.testing.crash.isolation import MountBorder, mount_privately, real_name
+from engine.testing.crash.mappings import files_open_for_writing, make_mappings_private
+from engine.testing.crash.outside_changes import NeedsToBeAlone, NeedsWritesTraced, OutsideChanges
+from engine.testing.crash.outside_observer import OutsideObserver
+from engine.testing.crash.prepared_files import Preparation
 from engine.testing.crash.python_site import sitecustomize
 from engine.testing.crash.recorder import Recorder
-from engine.testing.crash.saved_copies import is_empty_folder, lost_files, restore_inputs, store_of
 from engine.testing.crash.settings import (
     EXIT_CODE_VARIABLE,
     STREAM_VARIABLES,
@@ -62,6 +66,7 @@ from engine.testing.crash.tree import (
     differences,
     digest,
 )
+from engine.testing.crash.undo_log import Inode, store_of
 
 GRACE_SECONDS = 10.0
 """Time for which the program's other processes may keep running after its main process has
@@ -121,14 +126,16 @@ class RecordedRun(Record):
     hit: Hit | None = None
     has_unseen_syncs: bool = False
     """Whether the program used io_uring or Linux's AIO, whose syncs the recorder cannot see."""
+    preparations: Sequence[Preparation] = ()
 
     @classmethod
     def of(cls, message: Sequence[Any]) -> RecordedRun:
-        outcome, operations, printed, notes, hit, has_unseen_syncs = message
+        outcome, operations, printed, notes, hit, has_unseen_syncs, prepared = message
         operations = [FileOperation._make((*one[:-1], Source(*one[-1]))) for one in operations]
         if hit is not None:
             hit = Hit._make((*hit[:-1], Source(*hit[-1])))
-        return cls(CheckOutcome(*outcome), operations, printed, notes, hit, has_unseen_syncs)
+        outcome, prepared = CheckOutcome(*outcome), [*map(Preparation._make, prepared)]
+        return cls(outcome, operations, printed, notes, hit, has_unseen_syncs, prepared)
 
 
 def descriptors_within(folder: str) -> dict[int, str]:
@@ -141,16 +148,14 @@ def descriptors_within(folder: str) -> dict[int, str]:
     return found
 
 
-class _LookObserver(ConsumptionObserver):
+class _LookObserver(MountBorder):
     """Observer that notices whether a program opens or inspects one of `paths`. A path that ends in
     "/" counts only if it is opened, as for listing a folder."""
 
-    verbs = ConsumptionObserver.verbs | {"look"}
+    verbs = MountBorder.verbs | {"open", "look"}
 
-    def __init__(
-        self, folder: str, copy: str, consumed: ConsumedFiles, paths: Sequence[str]
-    ) -> None:
-        super().__init__(folder, copy, consumed)
+    def __init__(self, folder: str, copy: str, paths: Sequence[str]) -> None:
+        super().__init__(folder, copy)
         self._paths = {f"{folder}/{path}" for path in paths}
         self.has_looked = False
 
@@ -170,12 +175,22 @@ class Sandbox:
     place of a file's contents stands for its contents in `tree`.
     """
 
-    def __init__(self, settings: CrashSettings, tree: Tree, cwd: str, stdin: int, own: str) -> None:
+    def __init__(
+        self,
+        settings: CrashSettings,
+        tree: Tree,
+        cwd: str,
+        stdin: int,
+        streams: Container[Inode],
+        own: str,
+    ) -> None:
         self._settings, self._tree, self._cwd, self._stdin = settings, tree, cwd, stdin
         self._own, self._folder, self._copy = own, settings.folder, ""
         self._writer = FolderWriter(own + "/copy")
-        self._store = store_of(os.path.dirname(own))
-        self._consumed = ConsumedFiles(self._store, self._folder)
+        work, number = os.path.split(own)
+        inherited = {fd: one for fd, one in files_open_for_writing().items() if one not in streams}
+        log = f"{store_of(work)}/{number}"
+        self._outside = OutsideChanges(self._folder, log, streams, inherited)
         self._initial, self._expected = tree.state(), State()
         # Python's own cache is not under test.
         self._variables = os.environ | {"PYTHONDONTWRITEBYTECODE": "1"}
@@ -187,24 +202,36 @@ class Sandbox:
         signal.pthread_sigmask(signal.SIG_BLOCK, WAKE_SIGNALS)
         for fd in descriptors_within(self._folder):
             os.set_inheritable(fd, False)
+        if callable(self._settings.program) or callable(self._settings.check):
+            make_mappings_private()
         while request := receive_message(channel):
-            try:
-                reply = getattr(self, request[0])(*request[1:]), ""
-            except EngineError as error:
-                reply = None, str(error).removesuffix(".")
-            except OSError as error:
-                reply = None, f"{error.filename or self._own} cannot be used ({error.strerror})"
-            send_message(channel, reply)
+            self._outside.is_alone, name, *arguments = request
+            send_message(channel, self._reply(name, arguments))
+
+    def _reply(self, name: str, arguments: Sequence[Any]) -> tuple[Any, str, str]:
+        try:
+            with self._outside.undone():
+                result = getattr(self, name)(*arguments)
+        except NeedsWritesTraced:
+            return self._reply(name, arguments)
+        except NeedsToBeAlone as need:
+            return None, "", need.args[0]
+        except EngineError as error:
+            return None, str(error).removesuffix("."), ""
+        except OSError as error:
+            return None, f"{error.filename or self._own} cannot be used ({error.strerror})", ""
+        return result, "", ""
 
     def isolate(self) -> bool:
         """Mount a private copy over the user's folder, and return whether the system allowed
         that."""
         os.makedirs(copy := self._own + "/copy")
+        is_same_device = os.stat(copy).st_dev == os.stat(self._folder).st_dev
         try:
             mount_privately(copy, self._folder)
         except OSError:
             return False
-        self._copy = copy
+        self._copy = copy if is_same_device else ""
         return True
 
     def work_in_place(self) -> None:
@@ -216,39 +243,30 @@ class Sandbox:
     def record(self, timeout: float) -> RecordedRun:
         self._enter(self._initial)
         with PrintedOutput() as output, Stacks(self._own + "/stacks") as stacks:
-            recorder = Recorder(
-                self._folder, self._tree, self._copy, output, stacks, self._consumed
-            )
-            tracer = Tracer(recorder, timeout, GRACE_SECONDS)
+            recorder = Recorder(self._folder, self._tree, self._copy, output, stacks)
+            observer = OutsideObserver(recorder, self._outside, sees_reads=not self._settings.check)
+            tracer = Tracer(observer, timeout, GRACE_SECONDS)
             outcome, (stdout, stderr) = self._trace(tracer, self._stdin, output, stacks)
             operations = recorder.finish() if (code := outcome.exit_code) == 0 else []
-        notes = []
+        if not self._settings.check and code == 0:
+            for path in self._outside.consumed(observer.read):
+                raise Undecided(
+                    f"the program consumes {path}, so the next run depends on a file outside the "
+                    "folder: test a folder that contains both, or give a check"
+                )
+        notes = _notes_on_outside(self._outside.changed(), recorder.moved_in)
         if tracer.has_expired and code is not None:
             notes.append(f"processes that outlived the program by {GRACE_SECONDS:g} s were killed")
-        lost = lost_files(self._store)
-        unsaved = recorder.written_outside - {one.path for one in lost}
-        outside = sorted(filter(self._is_users_file, unsaved))
-        if outside:
-            more = f" and {len(outside) - 1:,} more" if len(outside) > 1 else ""
-            notes.append(f"files outside the folder are not tested or restored: {outside[0]}{more}")
-        if not self._settings.check and code == 0:
-            for path, copy, place in lost:
-                if place == path and not os.path.lexists(path) and not is_empty_folder(copy):
-                    raise Undecided(
-                        f"the program consumes a file outside the folder, put back as {path}: "
-                        "test a folder that contains both"
-                    )
         if self._settings.check and stderr and not stdout:
             notes.append("the program printed only to stderr, which is not on the check's stdin")
-        printed = stdout, stderr
-        return RecordedRun(outcome, operations, printed, notes, None, recorder.uses_async_io)
+        unseen, prepared = recorder.uses_async_io, recorder.prepared.entered
+        return RecordedRun(outcome, operations, (stdout, stderr), notes, None, unseen, prepared)
 
     def rerun(
         self, timeout: float, injection: Sequence[Any], stable_names: Sequence[str]
     ) -> RecordedRun:
         """Run and record the program again from the initial state, with one injected error or
         signal."""
-        restore_inputs(self._store)
         self._enter(self._initial)
         with (
             PrintedOutput() as output,
@@ -256,11 +274,14 @@ class Sandbox:
             open(self._stdin_again(), "rb") as stdin,
         ):
             injector = Injector(
-                *(self._folder, self._tree, self._copy, output, stacks, self._consumed),
-                *(Injection.of(injection), set(stable_names), timeout, GRACE_SECONDS),
+                *(self._folder, self._tree, self._copy, output, stacks),
+                *(Injection.of(injection), set(stable_names)),
             )
+            observer = OutsideObserver(injector, self._outside)
+            injector.tracer = Tracer(observer, timeout, GRACE_SECONDS)
             outcome, printed = self._trace(injector.tracer, stdin.fileno(), output, stacks)
-            return RecordedRun(outcome, injector.finish(), printed, hit=injector.hit)
+            run = RecordedRun(outcome, injector.finish(), printed, hit=injector.hit)
+            return run._replace(preparations=injector.prepared.entered)
 
     def _trace(
         self, tracer: Tracer, stdin: int, output: PrintedOutput, stacks: Stacks
@@ -288,7 +309,7 @@ class Sandbox:
     def check(self, message: Sequence[Any], timeout: float) -> CheckOutcome:
         """Write a crash state to the folder, and run the check on it. Without a check, run the
         program again and compare its files with the expected ones."""
-        observer = ConsumptionObserver(self._folder, self._copy, self._consumed)
+        observer = MountBorder(self._folder, self._copy)
         outcome = self._run(given := CheckInput(*message), timeout, observer)
         if self._settings.check:
             return outcome
@@ -302,7 +323,7 @@ class Sandbox:
 
     def looks_at(self, message: Sequence[Any], timeout: float, paths: Sequence[str]) -> bool:
         """Run the check, and return whether it opened or inspected one of these paths."""
-        observer = _LookObserver(self._folder, self._copy, self._consumed, paths)
+        observer = _LookObserver(self._folder, self._copy, paths)
         self._run(CheckInput(*message), timeout, observer)
         return observer.has_looked
 
@@ -320,7 +341,7 @@ class Sandbox:
         with open(stdin, "rb") as source, _new_file(self._own + "/output") as output:
             streams, began = (source.fileno(), output.fileno(), output.fileno()), time.monotonic()
             start = partial(_become, runnable, variables, streams)
-            code = Tracer(observer, timeout, grace).run(start)
+            code = Tracer(OutsideObserver(observer, self._outside), timeout, grace).run(start)
             seconds = time.monotonic() - began
             return CheckOutcome(code, read_ends(output), seconds)
 
@@ -334,8 +355,23 @@ class Sandbox:
             for path, (node, attributes, data) in state.items()
         }
 
-    def _is_users_file(self, path: str) -> bool:
-        return os.path.isfile(path) and not path.startswith(("/proc/", "/sys/", f"{self._folder}/"))
+
+def _notes_on_outside(changed: list[str], moved_in: list[tuple[str, bool]]) -> list[str]:
+    notes, temporary = [], os.path.realpath(tempfile.gettempdir())
+    if changed:
+        more = f" and {len(changed) - 1:,} more" if len(changed) > 1 else ""
+        notes.append(f"changes outside the folder were undone, and not tested: {changed[0]}{more}")
+    if refused := [path for path, has_failed in moved_in if has_failed]:
+        notes.append(
+            f"{refused[0]} cannot be renamed into the folder from its file system: the result may "
+            "differ where both are on one"
+        )
+    elif any(is_within(path, temporary) for path, _ in moved_in):
+        notes.append(
+            "files are renamed from TMPDIR into the folder: the result may differ where TMPDIR is "
+            "on another file system"
+        )
+    return notes
 
 
 def _new_file(path: str) -> Any:

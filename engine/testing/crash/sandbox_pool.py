@@ -15,7 +15,7 @@ import socket
 import tempfile
 import warnings
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from typing import Any
 
@@ -28,10 +28,11 @@ from engine.testing.chaos.keeper import Keeper
 from engine.testing.chaos.keeper_process import Children, exit_after, keep
 from engine.testing.crash.folders import FolderWriter, is_within
 from engine.testing.crash.isolation import aside_path
+from engine.testing.crash.mappings import files_open_for_writing
 from engine.testing.crash.sandbox import Sandbox, receive_message, send_message
-from engine.testing.crash.saved_copies import put_back, store_of
 from engine.testing.crash.settings import CrashSettings
 from engine.testing.crash.tree import Tree, Undecided
+from engine.testing.crash.undo_log import locked, roll_back_all, store_of
 
 Request = tuple[Any, ...]
 
@@ -42,13 +43,13 @@ class _SandboxChildren(Children):
 
     def __init__(self, create: Callable[[str], Sandbox], sockets: str) -> None:
         super().__init__(sockets)
-        self._create, self._cleanup = create, ExitStack()
+        self._create, self._cleanup, self._store = create, ExitStack(), ""
         adopt_orphans()
 
     def run_sandbox(self, own: str, *streams: int) -> int:
         self._cleanup.callback(FolderWriter(own).write, {})  # it can remove read-only folders
-        self._cleanup.callback(FolderWriter(store := store_of(os.path.dirname(own))).write, {})
-        self._cleanup.callback(put_back, store)
+        self._store = store_of(os.path.dirname(own))
+        os.makedirs(self._store, exist_ok=True)
         return self._run_function(lambda: self._create(own).serve(), streams)
 
     def set_aside(self, folder: str) -> None:
@@ -67,11 +68,13 @@ class _SandboxChildren(Children):
     def close(self) -> None:
         with self._cleanup:
             running = [pid for pid, code in self._exit_codes.items() if code is None]
-            for pid in running:
-                os.kill(pid, signal.SIGKILL)
-            for pid in running:
-                os.waitpid(pid, 0)
+            with locked(self._store) if running else nullcontext():  # let a rollback finish
+                for pid in running:
+                    os.kill(pid, signal.SIGKILL)
+                for pid in running:
+                    os.waitpid(pid, 0)
             super().close()
+            roll_back_all(self._store)
 
 
 class _ForkedKeeper(Keeper):
@@ -106,6 +109,8 @@ class _ForkedKeeper(Keeper):
         with self._channel, suppress(OSError):
             self._channel.shutdown(socket.SHUT_RDWR)
             os.waitpid(self.pid, 0)
+        if self.folder:  # it is still there if the keeper was killed
+            roll_back_all(store_of(self.folder))
 
 
 class SandboxPool(Closeable):
@@ -117,12 +122,13 @@ class SandboxPool(Closeable):
         self._channels: list[socket.socket] = []
         self._shared: list[Request] = []
         self._started = 0
+        self.notes: list[str] = []
+        streams = {inode for fd, inode in files_open_for_writing().items() if fd in (1, 2)}
         folder, is_quiet = settings.folder, os.isatty(0) or callable(settings.program)
         with ExitStack() as self._resources:
             with open(os.devnull if is_quiet else os.dup(0), "rb") as stdin:
-                create = partial(Sandbox, settings, tree, os.getcwd(), stdin.fileno())
+                create = partial(Sandbox, settings, tree, os.getcwd(), stdin.fileno(), streams)
                 self._keeper = self._resources.enter_context(_ForkedKeeper(create, _parent(folder)))
-            self.store = store_of(self._keeper.folder)
             if not _call(channel := self._start(), ("isolate",)):
                 self._keeper.request("set_aside", folder)
                 print_notice(
@@ -155,24 +161,45 @@ class SandboxPool(Closeable):
         """Run numbered requests in parallel, and yield (number, result) as they finish. The next
         request is taken from the iterator while all sandboxes are still busy."""
         idle, poll = self._channels[: self.workers], select.poll()
-        busy: dict[int, tuple[int, socket.socket]] = {}
+        busy: dict[int, tuple[int, Request, socket.socket]] = {}
+        postponed: list[tuple[int, Request]] = []
 
-        def collect() -> tuple[int, Any]:
+        def collect() -> Iterator[tuple[int, Any]]:
             poll.unregister(fd := poll.poll()[0][0])
-            number, channel = busy.pop(fd)
+            number, request, channel = busy.pop(fd)
             idle.append(channel)
-            return number, _result(channel)
+            result, shared_file = _result(channel)
+            if shared_file:
+                postponed.append((number, request))
+                self._go_alone(shared_file)
+            else:
+                yield number, result
+
+        def finish() -> Iterator[tuple[int, Any]]:
+            while busy:
+                yield from collect()
+            while postponed:
+                number, request = postponed.pop()
+                yield number, self.call(*request)
+            del idle[self.workers :]
 
         for number, request in requests:
             if not idle and len(self._channels) < self.workers:
                 idle += self._add()
             if not idle:
-                yield collect()
-            send_message(channel := idle.pop(), request)
-            busy[channel.fileno()] = number, channel
+                yield from collect()
+            if postponed:
+                yield from finish()
+            is_alone = self.workers == 1 and not busy
+            send_message(channel := idle.pop(), (is_alone, *request))
+            busy[channel.fileno()] = number, request, channel
             poll.register(channel, select.POLLIN)
-        while busy:
-            yield collect()
+        yield from finish()
+
+    def _go_alone(self, shared_file: str) -> None:
+        if self.workers > 1:
+            self.notes.append(f"checks ran one at a time, since they change {shared_file}")
+        self.workers = 1
 
     def _add(self) -> list[socket.socket]:
         if not _call(channel := self._start(), ("isolate",)):  # the limit of namespaces is reached
@@ -187,17 +214,19 @@ class SandboxPool(Closeable):
         self._resources.close()
 
 
-def _result(channel: socket.socket) -> Any:
+def _result(channel: socket.socket) -> tuple[Any, str]:
+    """Return the result of a request, and the path because of which it must be repeated alone."""
     reply = receive_message(channel)
-    result, error = reply or (None, "a process of the test has ended, perhaps for lack of memory")
+    ended = "a process of the test has ended, perhaps for lack of memory"
+    result, error, shared_file = reply or (None, ended, "")
     if error:
         raise Undecided(error)
-    return result
+    return result, shared_file
 
 
 def _call(channel: socket.socket, request: Request) -> Any:
-    send_message(channel, request)
-    return _result(channel)
+    send_message(channel, (True, *request))
+    return _result(channel)[0]
 
 
 def _parent(folder: str) -> str:

@@ -63,9 +63,16 @@ fchmodat2        452 452  chmod     fd path
 setxattr         188   5  chmod     path
 lsetxattr        189   6  chmod     path
 fsetxattr        190   7  chmod     fd
+removexattr      197  14  chmod     path
+lremovexattr     198  15  chmod     path
+fremovexattr     199  16  chmod     fd
 chown             92   -  chown     path
+lchown            94   -  chown     path
 fchown            93  55  chown     fd
 fchownat         260  54  chown     fd path
+utime            132   -  touch     path
+utimes           235   -  touch     path
+futimesat        261   -  touch     fd path
 utimensat        280  88  touch     fd path
 io_uring_setup   425 425  async     _ parameters
 io_uring_enter   426 426  async     fd count _ flags
@@ -109,6 +116,8 @@ NUMBERS = {call.name: number for number, call in CALLS.items()}
 
 AT_FDCWD = -100
 MAP_SHARED, PROT_WRITE = 1, 2
+RENAME_NOREPLACE, RENAME_EXCHANGE = 1, 2
+OPEN_TO_CHANGE = os.O_ACCMODE | os.O_CREAT | os.O_TRUNC
 CLONE_REQUESTS = (0x40049409, 0x4020940D)  # FICLONE, FICLONERANGE
 LOAD, EQUALS, HAS_BITS, RETURN = 0x20, 0x15, 0x45, 0x06
 ALLOW, STOP = (RETURN, 0, 0, 0x7FFF0000), (RETURN, 0, 0, 0x7FF00000)
@@ -134,12 +143,7 @@ def _decision(call: SystemCall, with_reads: bool) -> list[tuple[int, int, int, i
         return LOAD, 0, 0, 16 + 8 * call.arguments.index(argument)
 
     if call.name in ("open", "openat") and not with_reads:
-        return [
-            load("flags"),
-            (HAS_BITS, 0, 1, os.O_ACCMODE | os.O_CREAT | os.O_TRUNC),
-            STOP,
-            ALLOW,
-        ]
+        return [load("flags"), (HAS_BITS, 0, 1, OPEN_TO_CHANGE), STOP, ALLOW]
     if call.name == "mmap":
         return [load("flags"), (HAS_BITS, 0, 1, MAP_SHARED), STOP, ALLOW]
     if call.verb == "protect":
@@ -158,12 +162,12 @@ def install_filter(verbs: Container[str]) -> None:
     """Install a seccomp filter that stops this process and its descendants for their tracer.
 
     It stops at the system calls that have one of these verbs in `TABLE`, and at all calls of a
-    foreign architecture. Raises OSError.
+    foreign architecture. With "look" or "read", it stops at opens for reading too. Raises OSError.
     """
     program = [(LOAD, 0, 0, 4), (EQUALS, 1, 0, ARCHITECTURES[MACHINE]), STOP, (LOAD, 0, 0, 0)]
     for number, call in CALLS.items():
         if call.verb in verbs:
-            decision = _decision(call, "look" in verbs)
+            decision = _decision(call, "look" in verbs or "read" in verbs)
             program += [(EQUALS, 0, len(decision), number), *decision]
     program.append(ALLOW)
     code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *one) for one in program))

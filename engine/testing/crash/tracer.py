@@ -36,6 +36,8 @@ WAKE_SIGNALS = (signal.SIGCHLD, signal.SIGIO)
 IDLE_SECONDS = 0.05
 PATH_BYTES = 4096
 AF_UNIX = b"\1\0"
+RWF_SYNCS, RWF_APPEND = 6, 16
+VECTOR, VECTORS_MAX = struct.Struct("QQ"), 1024
 
 EXECUTE, EXECUTE_BESIDE_OTHERS = 0, -1
 Observation = Generator[int, int | None]
@@ -91,6 +93,8 @@ class StoppedCall:
         self.thread, self.proc = thread, f"/proc/{thread}"
         self.name, self.verb, self._names = system_calls.CALLS[number]
         self._values = dict(zip(self._names, values, strict=False))
+        self.result: int | None = None
+        """The result that the program gets, once an observer has let the call execute."""
 
     def has(self, name: str) -> bool:
         return name in self._values
@@ -124,8 +128,26 @@ class StoppedCall:
         words = read_proc(f"{self.proc}/fdinfo/{self.number('fd')}").split()
         return int(words[1]), int(words[3], 8)
 
+    def lengths(self) -> list[int]:
+        """Return the lengths of the buffers of a write."""
+        if self.has("count"):
+            return [self.number("count") % (1 << 64)]
+        size = VECTOR.size * min(self.number("vector_count") % (1 << 32), VECTORS_MAX)
+        vectors = read_proc(f"{self.proc}/mem", size, self.number("vectors")).ljust(size, b"\0")
+        return [length for _, length in VECTOR.iter_unpack(vectors)]
+
+    def write_target(self, size: int) -> tuple[int, bool]:
+        """Return the offset of a write to a file of this size, and whether the write syncs."""
+        position, open_flags = self.position_and_flags()
+        offset, flags = self.number("offset", -1), self.number("flags")
+        if open_flags & os.O_APPEND or flags & RWF_APPEND:
+            offset = size
+        syncs = bool(open_flags & os.O_DSYNC or flags & RWF_SYNCS)
+        return position if offset < 0 else offset, syncs
+
     def set_result(self, result: int) -> None:
         """Replace the result of the executed call."""
+        self.result = result
         self._set_register(RESULT_REGISTER, result)
 
     @contextmanager
@@ -184,6 +206,8 @@ class Tracer:
         self.has_expired = False
         self.threads: set[int] = set()
         self._observations: dict[int, tuple[Observation, int]] = {}
+        self._calls: dict[int, StoppedCall] = {}
+        """The last observed call of each thread."""
         self._active = 0
         """The thread whose call is being executed."""
         self._waiting: dict[int, int] = {}
@@ -276,6 +300,7 @@ class Tracer:
                 self._handle_stop(thread, status)
         else:
             self.threads.discard(thread)
+            self._calls.pop(thread, None)
             self._finish(thread)
             if thread == self.pid and not self.has_expired:
                 self.exit_code = os.waitstatus_to_exitcode(status)
@@ -308,8 +333,10 @@ class Tracer:
                 self._waiting[thread] = status
                 return
         elif call:
+            self._calls[thread] = call
             self._advance(thread, self._observer.observe(call), None)
         else:
+            self._calls[thread].result = first
             self._advance(thread, self._observations[thread][0], first)
         request = CONTINUE
         if thread in self._observations:

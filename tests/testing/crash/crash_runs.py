@@ -38,6 +38,13 @@ def copy_file_range(source, fd, count, *offsets):
 """
 
 
+def without_undo(code=None):
+    """Return the code of an `engine` that leaves the changes outside the folder, so that runs can
+    report to the test and to each other."""
+    patch = "from engine.testing.crash import outside_changes; outside_changes.EXEMPT = ['']"
+    return f"{patch}\n{code or 'from engine_cmd.main import main; main()'}"
+
+
 def python(code, name="program.py"):
     Path(name).write_text(code)
     return [sys.executable, name]
@@ -56,10 +63,12 @@ def snapshot():
     }
 
 
-def crash(program, check=None, *flags, **options):
+def crash(program, check=None, *flags, undo=True, **options):
     """Return the report for a command or a line of shell. The folder must stay as it is."""
     command = ["sh", "-ec", program] if isinstance(program, str) else program
     flags, before = [*flags, *(["--check", check] if check else [])], snapshot()
+    if not undo:
+        options["code"] = without_undo(options.get("code"))
     ran = engine("crash", "--dir", "data", "--json", *flags, "--", *command, **options)
     report = json.loads(ran.out)
     assert ran.code == EXIT_CODES.get(report.get("verdict")), ran.out + ran.err

@@ -21,6 +21,7 @@ from testing.crash.crash_runs import (
     python_check,
     reason,
     snapshot,
+    without_undo,
 )
 
 pytestmark = pytest.mark.processes
@@ -39,7 +40,7 @@ def test_missing_sync_fails_only_in_a_power_loss(code):
 
 def test_each_state_is_checked_once_and_a_check_may_destroy_it():
     check = "echo $(cd data; for f in *; do echo $f=$(tr '\\0' 0 < $f); done) >> seen"
-    report = crash(RENAME, f"{check}; echo bad > data/f; mkdir -m 0 data/x")
+    report = crash(RENAME, f"{check}; echo bad > data/f; mkdir -m 0 data/x", undo=False)
     *seen, _ = Path("seen").read_text().splitlines()  # the last run shows what the check looks at
     before = ["f=old", "f=old t=", "f=old t=0000", "f=old t=new"]
     assert sorted(seen) == ["f=", "f=0000", "f=new", *before]
@@ -90,7 +91,6 @@ def test_two_causes_are_two_findings():
         (RENAME, "test ! -e data/misspelt", "looked at no file"),
         (RENAME, "grep old data/f", "after a run without any crash"),
         (RENAME, "grep new data/f", "as it is before the run"),
-        (RENAME, "test -s data/f || rmdir odd || ! mkdir odd", "not repeatable"),
         ("echo $$ > data/f", None, "two runs from the same start differ"),
         (
             "echo $(cat data/f)x > data/t; sync data/t; mv data/t data/f",
@@ -104,6 +104,11 @@ def test_verdict_without_evidence_is_undecided(program, check, words):
     assert words in reason(crash(program, check))
 
 
+def test_check_that_is_not_repeatable_is_undecided():
+    check = "test -s data/f || rmdir odd || ! mkdir odd"
+    assert "not repeatable" in reason(crash(RENAME, check, undo=False))
+
+
 @MODES
 def test_second_run_may_leave_temporary_files_and_rename_into_the_folder(code):
     program = """import os, sys, tempfile
@@ -113,7 +118,7 @@ for folder in ("data", "."):
 print(os.getpid(), file=open("data/run.log", "a"))"""
     report = crash(python(program), None, "--ignore", "*.log", code=code)
     assert causes(report) == []
-    assert "a crash can leave files" in report["notes"][0]
+    assert any("a crash can leave files" in note for note in report["notes"])
     assert "are ignored" in reason(crash(RENAME, None, "--ignore", "*", code=code))
 
 
@@ -125,21 +130,15 @@ def test_input_that_the_program_consumes_is_put_back(program, code):
     Path("in").mkdir()
     Path("in/a").write_text("precious")
     report = crash(f"{program}; touch own; rm own", "ls data", code=code)
-    assert (causes(report), "put back" in report["notes"][0]) == ([], True)
+    assert (causes(report), "were undone" in report["notes"][0]) == ([], True)
     assert "consumes" in reason(crash(program, code=code))
     assert (sorted(os.listdir()), Path("in/a").read_text()) == (["data", "in"], "precious")
 
 
-def test_rotated_input_is_put_back_beside_its_successor():
-    Path("log").write_text("precious")
-    assert "log.saved" in crash("mv log data; touch log", "ls data")["notes"][0]
-    assert Path("log.saved").read_text() == "precious"
-
-
-def test_change_of_the_original_through_a_hard_link_is_reported():
+def test_change_of_the_original_that_stays_is_reported():
     os.link("data/f", "link")
-    ran = engine("crash", "--dir", "data", "--", "sh", "-c", "echo new | tee link data/f")
-    assert "the original of f has changed" in ran.out
+    words = "crash", "--dir", "data", "--", "sh", "-c", "echo new | tee link data/g"
+    assert "the original of f has changed" in engine(*words, code=without_undo()).out
 
 
 def test_second_run_reads_the_same_file_on_stdin():
@@ -157,14 +156,20 @@ def test_checks_run_side_by_side():
     Path("started").mkdir()
     meet = "touch started/$$; until test $(ls started | wc -l) -ge 3; do :; done"
     report = crash(
-        SAFE_RENAME, f"if test -e data/t; then {meet}; fi", "--workers", 3, "--timeout", WATCHDOG
+        SAFE_RENAME,
+        f"if test -e data/t; then {meet}; fi",
+        "--workers",
+        3,
+        "--timeout",
+        WATCHDOG,
+        undo=False,
     )
     assert (causes(report), report["workers"]) == ([], 3)
 
 
 def test_checks_that_disturb_each_other_run_one_at_a_time():
     check = "mkdir port || { touch met; exit 1; }; until test -e met; do :; done; rmdir port"
-    report = crash(SAFE_RENAME, f"{check}; {OLD_OR_NEW}", "--workers", 2)
+    report = crash(SAFE_RENAME, f"{check}; {OLD_OR_NEW}", "--workers", 2, undo=False)
     assert (causes(report), report["workers"]) == ([], 1)
     assert "one at a time" in report["notes"][0]
 
@@ -189,16 +194,20 @@ main()
 def test_check_that_hangs_fails_and_is_killed():
     hasty = with_timeouts(0.1, 0.2)
     check = "setsid tail -f /dev/null & echo $! >> pids; test -s data/f || wait"
-    [finding] = crash("echo new > data/f", check, "--only", "kill", code=hasty)["findings"]
+    [finding] = crash("echo new > data/f", check, "--only", "kill", code=hasty, undo=False)[
+        "findings"
+    ]
     assert finding["result"] == "the check did not end within 0.2 s"
     assert not any(is_running(int(pid)) for pid in Path("pids").read_text().split())
-    assert "the program did not end" in reason(crash("tail -f data/f", None, "--timeout", 0.2))
+    assert "the program did not end" in reason(
+        crash("tail -f data/f", None, "--timeout", 0.2, undo=False)
+    )
 
 
 def test_stale_lock_gets_the_whole_timeout_once():
     program = "mkdir data/lock; for i in 1 2 3 4 5; do echo $i >> data/f; done; rmdir data/lock"
     check = "test ! -e data/lock || { echo $TIMEOUT >> waits; tail -f /dev/null; }"
-    report = crash(program, check, code=with_timeouts(0.1, 1))
+    report = crash(program, check, code=with_timeouts(0.1, 1), undo=False)
     assert causes(report) == ["left-behind"]
     assert report["notes"] == ["the test ended at the first timeout"]
     assert Path("waits").read_text().split().count("1.0") == 1
@@ -231,7 +240,7 @@ def test_sample_follows_its_seed_and_has_the_rare_operation():
     for seed in (1, 1, 2):
         check = f"cat data/* | cksum >> seen; {OLD_OR_NEW}"
         flags = "--max-states", 20, "--seed", seed, "--only", "kill"
-        report = crash(f"{loop}; echo new > data/f; {loop}", check, *flags)
+        report = crash(f"{loop}; echo new > data/f; {loop}", check, *flags, undo=False)
         assert (causes(report), report["states"]) == (["overwritten-in-place"], 20)
         assert report["sampled"]
         assert f"a sample, with the seed {seed}" in report["notes"][0]
@@ -294,7 +303,7 @@ def test_signal_leaves_the_folder_and_nothing_else(number, phase, code, tmp_path
     assert test.returncode == (128 + number if number == signal.SIGTERM else -number)
     eventually(lambda: not any(map(is_running, family)))
     assert snapshot() == before
-    assert (sorted(os.listdir()), os.listdir("tmp")) == (["data", "input", "ready", "tmp"], [])
+    assert (sorted(os.listdir()), os.listdir("tmp")) == (["data", "input", "tmp"], [])
 
 
 def test_folder_that_a_killed_keeper_has_left_aside_is_named():

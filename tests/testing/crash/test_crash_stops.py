@@ -16,6 +16,7 @@ from testing.crash.crash_runs import (
     crash,
     reason,
     snapshot,
+    without_undo,
 )
 
 pytestmark = pytest.mark.processes
@@ -38,7 +39,7 @@ WAIT = "{ touch ready; tail -f /dev/null; }"
 
 def limited(program, checks, *flags):
     flags = "--seconds", 1000 * checks, "--workers=1", *flags
-    return crash(program, COUNTED, *flags, code=CLOCK_OF_CHECKS)
+    return crash(program, COUNTED, *flags, code=CLOCK_OF_CHECKS, undo=False)
 
 
 def test_time_limit_gives_a_sample_with_its_size():
@@ -63,7 +64,7 @@ def test_states_that_exceed_the_memory_are_built_again():
     small += "crash_states.HELD_ITEMS_MAX = 10; main()"
     seen = []
     for code in (None, small):
-        crash(SAFE_RENAME, "cat data/* | cksum >> seen", "--workers=1", code=code)
+        crash(SAFE_RENAME, "cat data/* | cksum >> seen", "--workers=1", code=code, undo=False)
         seen.append(Path("seen").read_text())
         os.remove("seen")
     assert seen[0] == seen[1]
@@ -73,7 +74,7 @@ def stopped(number, program, check, *flags, code=None):
     """Signal a test as `timeout` does once the file `ready` exists. Return its code and report."""
     flags = "--json", "--workers=1", "--timeout", str(WATCHDOG), "--check", check, *flags
     command = engine_command(
-        "crash", "--dir", "data", *flags, "--", "sh", "-ec", program, code=code
+        "crash", "--dir", "data", *flags, "--", "sh", "-ec", program, code=without_undo(code)
     )
     before = snapshot()
     with subprocess.Popen(command, stdout=subprocess.PIPE, process_group=0) as test:

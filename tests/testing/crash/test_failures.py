@@ -6,6 +6,7 @@ import resource
 import shlex
 import shutil
 import signal
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -71,7 +72,7 @@ def test_atomic_writer_passes_all_failures(code):
 
 
 def test_program_runs_once_without_the_flag_and_the_verdict_names_it():
-    report = crash(f"echo run >> runs; {SAFE_RENAME}", OLD_OR_NEW)
+    report = crash(f"echo run >> runs; {SAFE_RENAME}", OLD_OR_NEW, undo=False)
     assert (report["verdict"], Path("runs").read_text()) == ("ok", "run\n")
     assert "--failures" in report["summary"]
 
@@ -131,9 +132,9 @@ def test_failed_sync_keeps_the_data_of_an_earlier_sync():
 
 def test_disk_stays_full_but_eio_happens_once():
     program = "echo new > data/t || echo new > data/t || echo twice >> seen; touch data/t"
-    assert causes(failures(program, "ls data", "eio")) == []
+    assert causes(failures(program, "ls data", "eio", undo=False)) == []
     assert not Path("seen").exists()
-    assert causes(failures(program, "ls data", "enospc")) == []
+    assert causes(failures(program, "ls data", "enospc", undo=False)) == []
     assert "twice" in Path("seen").read_text()
 
 
@@ -164,7 +165,7 @@ def test_program_gets_its_vectors_back_after_a_short_write():
 data = ctypes.create_string_buffer(b"new\\n")
 vector = (ctypes.c_size_t * 2)(ctypes.addressof(data), 4)
 print(ctypes.CDLL(None).writev(fd, vector, 1), vector[1])"""
-    assert causes(failures(quick(program), "cat >> seen; ls data", "short-write")) == []
+    assert causes(failures(quick(program), "cat >> seen; ls data", "short-write", undo=False)) == []
     assert {*Path("seen").read_text().splitlines()} == {"4 4", "2 4"}
 
 
@@ -173,13 +174,16 @@ def test_program_gets_its_registers_back():
         pytest.skip("gcc is not installed")
     Path("write.c").write_text(RAW_WRITE)
     assert run(["gcc", "-o", "write", "write.c"]).code == 0
-    assert causes(failures(["./write"], "cat >> seen; cat data/f", "eio,short-write")) == []
+    assert (
+        causes(failures(["./write"], "cat >> seen; cat data/f", "eio,short-write", undo=False))
+        == []
+    )
     assert {*Path("seen").read_text().splitlines()} == {"4 4", "2 4", f"{-errno.EIO} 4"}
 
 
 def test_check_learns_the_exit_code():
     check = "echo $ENGINE_CRASH_EXIT_CODE >> seen; ls data"
-    crash("echo new > data/t || exit 7", check, "--failures")
+    crash("echo new > data/t || exit 7", check, "--failures", undo=False)
     assert {*Path("seen").read_text().split()} == {"0", "7", "130", "137", "143"}
 
 
@@ -231,9 +235,9 @@ threading.Thread(target=save).start()"""
 
 def test_run_that_takes_another_path_does_not_count():
     once = "if mkdir done; then echo new > data/g; fi"
-    assert "no run met its failure" in reason(failures(once, "ls data", "eio"))
+    assert "no run met its failure" in reason(failures(once, "ls data", "eio", undo=False))
     os.rmdir("done")
-    report = failures(f"{once}; echo new >> data/f", "ls data", "eio")
+    report = failures(f"{once}; echo new >> data/f", "ls data", "eio", undo=False)
     assert (report["verdict"], report["places_hit"], report["places"]) == ("ok", 1, 2)
     assert "another path: 1 place, such as write g" in report["notes"][-1]
 
@@ -243,7 +247,9 @@ def test_same_call_from_another_line_does_not_count():
     os.write(fd, b"again")
 else:
     os.write(fd, b"first"), os.mkdir("done")"""
-    assert "no run met its failure" in reason(failures(python(program), "ls data", "eio"))
+    assert "no run met its failure" in reason(
+        failures(python(program), "ls data", "eio", undo=False)
+    )
 
 
 @pytest.mark.parametrize(
@@ -254,24 +260,24 @@ else:
     ],
 )
 def test_test_without_a_run_is_undecided(program, words):
-    assert words in reason(failures(program, "ls data", "eio"))
+    assert words in reason(failures(program, "ls data", "eio", undo=False))
 
 
 def test_program_that_cannot_run_again_keeps_the_findings_of_crashes():
-    report = failures("mkdir lock; echo new > data/f", OLD_OR_NEW, "eio")
+    report = failures("mkdir lock; echo new > data/f", OLD_OR_NEW, "eio", undo=False)
     assert causes(report) == ["overwritten-in-place"]
     assert "--failures has no result: the program exited" in report["notes"][-1]
 
 
 def test_check_that_fails_only_once_is_undecided():
     check = f"{OLD_OR_NEW} && (test $ENGINE_CRASH_EXIT_CODE != 1 || ! mkdir once)"
-    assert "not repeatable" in reason(failures(SAFE_RENAME, check, "eio"))
+    assert "not repeatable" in reason(failures(SAFE_RENAME, check, "eio", undo=False))
 
 
 def test_runs_are_limited_and_reach_the_rare_place():
     loop = "for i in $(seq 50); do echo $i >> data/log; done"
     program = f"echo run >> runs; {loop}; echo new > data/t || true; mv data/t data/f; {loop}"
-    report = failures(program, OLD_OR_NEW, "eio", "--max-runs", 2, "--max-states", 10)
+    report = failures(program, OLD_OR_NEW, "eio", "--max-runs", 2, "--max-states", 10, undo=False)
     assert (causes(report), report["runs"]) == (["error-ignored"], 2)
     assert Path("runs").read_text() == "run\n" * 4
     assert "2 of 101 possible runs" in report["notes"][-1]
@@ -297,6 +303,53 @@ def test_outside_file_that_only_a_failed_run_removes_is_put_back():
     program = "cat inbox > data/t || { rm inbox; exit 1; }; mv data/t data/f"
     assert causes(failures(program, NEW_AFTER_SUCCESS, "enospc,eio")) == []
     assert Path("inbox").read_text() == "new\n"
+
+
+PREPARE = """import os, shutil, tempfile
+os.remove(tempfile.mkstemp()[1])
+fd, path = tempfile.mkstemp()
+def write():
+    with open(fd, "w", closefd=False) as file:
+        file.write("new\\n")
+{}
+os.rename(path, "data/f")
+"""
+
+
+@pytest.mark.parametrize(
+    ("body", "kinds", "cause"),
+    [
+        ("try: write()\nexcept OSError: pass", "enospc", "error-ignored"),
+        ("os.write(fd, b'new\\n')", "short-write", "short-write-ignored"),
+        ("write()\ntry: os.fsync(fd)\nexcept OSError: os.fsync(fd)", "eio", "failed-sync-ignored"),
+        (
+            "try: os.write(fd, b'ne'), os.write(fd, b'w')\nexcept KeyboardInterrupt: pass",
+            "sigint",
+            "damaged-by-signal",
+        ),
+    ],
+)
+def test_failure_reaches_a_file_that_is_prepared_outside(body, kinds, cause):
+    [finding] = failures(quick(PREPARE.format(body)), OLD_OR_NEW, kinds)["findings"]
+    assert (finding["cause"], finding["path"]) == (cause, "f")
+    assert "is prepared outside the folder, where a" in finding["crash"]["effect"]
+
+
+def test_file_that_is_prepared_correctly_passes_and_only_it_gets_failures():
+    program = quick(PREPARE.format("print(file=open('log', 'a')); write(); os.fsync(fd)"))
+    report = crash(program, NEW_AFTER_SUCCESS, "--only", "kill", "--failures")
+    assert (causes(report), report["places_hit"], report["places"]) == ([], 3, 3)
+
+
+@pytest.mark.parametrize(
+    ("place", "words"),
+    [(".", "renamed from TMPDIR into the folder"), ("/dev/shm", "cannot be renamed into the")],
+)
+def test_result_that_depends_on_the_file_system_of_tmpdir_says_so(place, words):
+    with tempfile.TemporaryDirectory(dir=os.path.abspath(place)) as temporary:
+        program, variables = "t=$(mktemp); mv $t data/f", {**os.environ, "TMPDIR": temporary}
+        report = crash(program, "cat data/f; true", "--only", "kill", env=variables)
+    assert words in report["notes"][0]
 
 
 def test_without_a_check_success_needs_the_undisturbed_result():

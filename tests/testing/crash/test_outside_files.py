@@ -1,184 +1,344 @@
-"""No data outside the folder is lost, whatever the program or the check does to its file."""
+"""No change of the program or the check stays outside the folder, and none of others is lost."""
 
+import json
+import mmap
 import os
+import shlex
+import signal
+import sqlite3
+import stat
+import subprocess
+import sys
+import tempfile
+from contextlib import closing, contextmanager
 from pathlib import Path
 
+import psutil
 import pytest
+from support import engine_command, eventually, is_running
 from testing.crash.crash_runs import (
+    OLD_OR_NEW,
     RENAME,
     SAFE_RENAME,
     WITHOUT_NAMESPACES,
     causes,
     crash,
+    python,
+    python_check,
     reason,
 )
-
-from engine.testing.crash.saved_copies import MARK, put_back
 
 pytestmark = pytest.mark.processes
 
 PRECIOUS = "first\nsecond\n"
-PLACES = {
-    ": > inbox": "inbox",
-    "truncate -s 0 inbox": "inbox",
-    "ln -sf inbox link; : > link; rm link": "inbox",
-    "mv inbox data/": "inbox",
-    "echo other > inbox": "inbox.saved",
-    "sed -i 1d inbox": "inbox.saved",
-    "printf X 1<> inbox": "inbox.saved",
-    "rm inbox; echo other > inbox": "inbox.saved",
-    "ln inbox data/link; echo other > data/link": "inbox.saved",
-    "rmdir inbox || echo other > inbox": "inbox.saved",
-}
+IS_UNTOUCHED = 'test "$(cat out/a out/sub/b; ls out)" = "$(cat expected)"'
+MAP = "import mmap, os; m = mmap.mmap(os.open('out/a', os.O_RDWR), 0); m[:1] = b'X'"
+DAMAGES = [
+    ": > out/a; truncate -s 3 out/sub/b",
+    "echo more >> out/a; printf X 1<> out/a; fallocate -l 9000 out/sub/b",
+    shlex.join([sys.executable, "-Sc", MAP]),
+    "echo other > out/link; rm out/link; ln -s sub out/link",
+    "echo other > data/out/a",
+    "sed -i 1d out/a; sed -i 1d out/a",
+    "exec 3>> out/a; rm out/a; echo other >&3; echo other > out/a",
+    "ln out/a data/link; echo other > data/link; chmod 600 data/link",
+    "mv out/a data/; echo other > data/a; mv data/a out/c",
+    "mv out/sub data/; rm data/sub/b; mkdir data/sub/c; mv data/sub out/moved",
+    "mv out/a out/sub/b; mv out/sub out/a; echo other >> out/a/b; mv out elsewhere",
+    "mkdir new; mv out/a new; mv new/a out/c; rmdir new",
+    "rm -r out; echo file > out",
+    "mkdir -p new/deep; mkfifo new/pipe; echo x > new/deep/c; chmod 500 new/deep new",
+    "touch -d 2001-01-01 out/a out/sub; echo x > out/sub/b; chmod 400 out/sub/b; chmod 500 out/sub",
+    "rmdir out/sub out/a || mv out/a out/none/a || mkdir out/sub || ln out/a out/sub/b || true",
+]
 
 
 @pytest.fixture(autouse=True)
-def inbox(data):
-    Path("inbox").write_text(PRECIOUS)
+def out(data):
+    """Make the folder `out` beside the tested one."""
+    Path("out/sub").mkdir(0o750, parents=True)
+    for name in ("out/a", "out/sub/b"):
+        Path(name).write_text(PRECIOUS)
+    os.link("out/a", "out/twin")
+    os.symlink("a", "out/link")
+    os.symlink("../out", "data/out")
+    Path("expected").write_text(f"{PRECIOUS}{PRECIOUS}a\nlink\nsub\ntwin\n")
 
 
-def assert_kept(report, place):
-    assert Path(place).read_text() == PRECIOUS
-    assert sorted(os.listdir()) == sorted({"data", "inbox", place})
-    assert ("put back" if place == "inbox" else "overwritten") in report["notes"][0]
-    assert report["notes"][0].endswith(os.path.abspath(place))
+@contextmanager
+def unchanged(folder="."):
+    """Require that all files are the same afterwards, with the same inodes and metadata."""
+
+    def describe(path):
+        stats = path.lstat()
+        if stat.S_ISDIR(stats.st_mode):
+            return stats.st_mode
+        data = path.read_bytes() if stat.S_ISREG(stats.st_mode) else path.readlink()
+        return stats.st_mode, stats.st_ino, stats.st_nlink, stats.st_mtime_ns, data
+
+    before = {path: describe(path) for path in Path(folder).rglob("*")}
+    yield
+    assert {path: describe(path) for path in Path(folder).rglob("*")} == before
 
 
-@pytest.mark.parametrize("damage", PLACES)
-def test_file_that_the_program_destroys_is_kept(damage):
-    report = crash(f"cat inbox >> data/f; {damage}", "cat data/f")
-    assert causes(report) == []
-    assert_kept(report, PLACES[damage])
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_each_run_and_check_finds_the_files_untouched_and_leaves_them_so(damage):
+    program = f"{IS_UNTOUCHED}; echo x >> data/f; {damage}"
+    check = f"set -e; cat data/f; {IS_UNTOUCHED}; rm -rf data/a data/link data/sub; {damage}"
+    flags = "--only", "kill", "--failures", "eio", "--max-runs", 1, "--workers", 2
+    with unchanged():
+        assert causes(crash(program, check, *flags)) == []
 
 
-@pytest.mark.parametrize("damage", PLACES)
-def test_file_that_the_check_destroys_only_after_a_crash_is_kept(damage):
-    report = crash(RENAME, f"test -s data/f || {{ {damage}; }}; true", "--workers", 2)
-    assert causes(report) == []
-    assert_kept(report, PLACES[damage])
+@pytest.mark.parametrize("code", [None, WITHOUT_NAMESPACES], ids=["mounted", "in-place"])
+def test_check_that_changes_a_file_only_after_a_crash_runs_alone_from_then_on(code):
+    check = f"test -s data/f || {{ {IS_UNTOUCHED} && echo x > out/a; }}"
+    with unchanged():
+        report = crash(RENAME, check, "--workers", 2, code=code)
+    note = f"checks ran one at a time, since they change {os.path.abspath('out/a')}"
+    assert (causes(report), report["workers"], note in report["notes"]) == ([], 1, not code)
 
 
-def test_file_is_kept_without_namespaces():
-    assert_kept(crash(RENAME, "cat data/f; : > inbox", code=WITHOUT_NAMESPACES), "inbox")
+def test_checks_with_temporary_files_of_their_own_run_in_parallel():
+    check = "cat data/f > out/$$ && mv out/$$ out/$$.done; echo > /dev/null; echo > /dev/stderr"
+    with unchanged():
+        report = crash(SAFE_RENAME, check, "--workers", 3)
+    assert (causes(report), report["workers"], report["notes"]) == ([], 3, [])
 
 
-def test_file_is_kept_and_named_if_the_verdict_is_undecided():
-    report = crash("head -1 inbox > data/f; sed -i 1d inbox")
-    assert "two runs from the same start differ" in reason(report)
-    assert "inbox" in report["notes"][0]
-    assert PRECIOUS in [path.read_text() for path in Path().glob("inbox*")]
+def test_checks_that_create_the_same_names_leave_nothing():
+    with unchanged():
+        check = "mkdir -p new && cat data/f > new/$$ && sleep 0.1"
+        assert causes(crash(SAFE_RENAME, check, "--workers", 3)) == []
 
 
-def test_parallel_checks_keep_only_the_users_data():
-    check = "cat data/f; echo $$ > inbox; echo $$ > own; mkdir -p out; echo $$ > out/log"
-    report = crash(SAFE_RENAME, f"{check}; echo > /dev/null; echo > /dev/stderr", "--workers", 3)
-    assert causes(report) == []
-    assert sorted(map(str, Path().rglob("*.saved*"))) == ["inbox.saved"]
-    assert Path("inbox.saved").read_text() == PRECIOUS
-
-
-@pytest.mark.parametrize(
-    "harmless", ["echo more >> inbox", ": <> inbox", "printf 'first\\nsecond\\nthird' > inbox"]
-)
-def test_file_that_still_has_its_data_gets_no_copy(harmless):
-    report = crash(f"{SAFE_RENAME}; {harmless}", "cat data/f")
-    assert not any("put back" in note or "overwritten" in note for note in report["notes"])
-    assert sorted(os.listdir()) == ["data", "inbox"]
-
-
-def test_log_of_the_program_is_no_obstacle_and_no_saved_file_is_overwritten():
-    Path("inbox.saved").write_text("older")
-    assert causes(crash(f"{SAFE_RENAME}; echo $$ > inbox")) == []
-    assert [Path(f"inbox.saved{end}").read_text() for end in ("", "-2")] == ["older", PRECIOUS]
-
-
-def test_huge_sparse_file_is_kept_with_its_holes():
-    os.truncate("inbox", 1 << 40)
-    crash(f"{SAFE_RENAME}; : > inbox", "cat data/f")
-    with open("inbox") as file:
-        start, stats = file.read(len(PRECIOUS)), os.stat("inbox")
-    os.remove("inbox")
-    assert (start, stats.st_size, stats.st_blocks < 100) == (PRECIOUS, 1 << 40, True)
-
-
-def test_file_whose_place_cannot_be_written_goes_to_a_temporary_folder(tmp_path, monkeypatch):
-    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-    Path("store").mkdir()
-    os.rename("inbox", "store/copy")
-    os.symlink(tmp_path / "data/f/inbox", f"store/copy{MARK}")
-    put_back("store")
-    assert [path.read_text() for path in Path().glob("saved-by-engine-*/inbox")] == [PRECIOUS]
-
-
-@pytest.mark.parametrize("damage", [": > inbox", "rm inbox"])
-def test_each_run_with_a_failure_finds_the_input(damage):
-    program = f"cat inbox >> seen; {damage}; echo $$ > own; {SAFE_RENAME}"
-    report = crash(program, "cat data/f", "--failures", "eio")
-    assert Path("seen").read_text() == PRECIOUS * (report["runs"] + 2)
-    assert sorted(os.listdir()) == ["data", "inbox", "own", "seen"]
-    assert Path("inbox").read_text() == PRECIOUS
-
-
-def test_removed_folders_come_back_with_their_modes_and_links():
-    for name in ("out", "out/empty", "out/secret"):
-        os.mkdir(name, 0o700)
-    os.rename("inbox", "out/secret/a")
-    os.symlink("secret", "out/link")
-    for program in ("rm -r out", "rm -r out; mkdir -m 755 out"):
-        assert causes(crash(f"echo x >> data/f; {program}", "cat data/f")) == []
-        assert {os.stat(f"out/{name}").st_mode & 0o777 for name in ("", "empty", "link")} == {0o700}
-        assert Path("out/link/a").read_text() == PRECIOUS
-
-
-def test_each_run_finds_the_empty_folder_that_the_first_removed():
-    os.mkdir("empty")
-    assert causes(crash("rmdir empty; echo x >> data/f", "cat data/f", "--failures", "eio")) == []
-    assert os.listdir("empty") == []
-
-
-def test_removal_of_an_empty_folder_needs_no_check():
-    os.mkdir("empty")
-    assert causes(crash(f"rm -rf empty; {SAFE_RENAME}")) == []
-
-
-@pytest.mark.parametrize(
-    "program",
-    [
-        "cat in/a >> data/f; mv in done",
-        "mv in done; cat done/a >> data/f",
-        "mv in work; mv work/a b; cat b >> data/f; mv b work/a; mv work done",
-    ],
-)
-def test_each_run_starts_without_what_an_earlier_one_moved(program):
-    os.renames("inbox", "in/a")
-    report = crash(f"test ! -e done; {program}", "cat data/f", "--failures")
-    assert (causes(report), report["places_hit"]) == ([], report["places"])
-    assert Path("in/a").read_text() == PRECIOUS
-    assert not Path("done/in").exists()
-
-
-def test_moved_file_with_new_data_is_not_removed():
-    program = "test -e done || { mv inbox done; echo $$ | tee pid >> done; }; echo x >> data/f"
-    assert causes(crash(program, "cat data/f", "--failures", "eio")) == []
-    assert Path("done").read_text() == PRECIOUS + Path("pid").read_text()
-    assert Path("inbox").read_text() == PRECIOUS
-
-
-@pytest.mark.parametrize("damage", [": > inbox", "rm inbox"])
-def test_file_is_named_although_the_last_run_did_not_reach_it(damage):
-    assert_kept(crash(f"echo x >> data/f; {damage}", "cat data/f", "--failures", "eio"), "inbox")
-
-
-def test_overwritten_file_has_one_note():
-    path = os.path.abspath("inbox")
-    assert crash("echo x >> data/f; echo new > inbox", "cat data/f")["notes"] == [
-        f"outside files were overwritten: the old data of {path} is in {path}.saved"
+def test_note_names_the_changes_but_no_temporary_file():
+    report = crash(f"{SAFE_RENAME}; touch own; rm own; echo >> out/a; touch z", OLD_OR_NEW)
+    path = os.path.abspath("out/a")
+    assert report["notes"] == [
+        f"changes outside the folder were undone, and not tested: {path} and 1 more"
     ]
 
 
-def test_folder_that_a_file_has_replaced_is_put_beside_it():
-    os.renames("inbox", "sub/deep/c")
-    report = crash("rm -r sub; echo file > sub; echo x >> data/f", "cat data/f")
-    assert Path("sub.saved/deep/c").read_text() == PRECIOUS
-    [note] = report["notes"]
-    assert note.endswith(f"sub/deep/c is in {os.path.abspath('sub.saved/deep/c')}")
+def test_write_through_a_hard_link_into_the_folder_is_undone():
+    os.link("data/f", "link")
+    with unchanged():
+        assert causes(crash(f"echo other > link; {SAFE_RENAME}", OLD_OR_NEW)) == []
+
+
+def test_exchange_and_extended_attributes_are_undone():
+    os.setxattr("out/a", "user.old", b"1")
+    program = python("""import ctypes, os
+os.removexattr("out/a", "user.old"), os.setxattr("out/a", "user.new", b"2")
+for one, other in (b"out/a", b"out/sub"), (b"out/sub", b"data/f"):
+    assert ctypes.CDLL(None).renameat2(-100, one, -100, other, 2) == 0""")
+    with unchanged():
+        assert causes(crash(program, "cat data/f", "--only", "kill")) == []
+    assert os.listxattr("out/a") == ["user.old"]
+
+
+def test_files_on_another_file_system_come_back_from_copies():
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as far:
+        (path := Path(far, "sub/a")).parent.mkdir()
+        path.write_text(PRECIOUS)
+        path.chmod(0o640)
+        before = path.stat()
+        program = f"echo x >> {path}; mv {far}/sub data/; mkdir {far}/sub; echo other > {path}"
+        assert causes(crash(program, "ls data", "--only", "kill", "--failures", "eio")) == []
+        after = path.stat()
+        assert (after.st_mode, after.st_mtime_ns) == (before.st_mode, before.st_mtime_ns)
+        assert path.read_text() == PRECIOUS
+
+
+def test_huge_sparse_file_is_restored_with_its_holes():
+    os.truncate("out/a", 1 << 40)
+    crash(f"{SAFE_RENAME}; : > out/a; echo x | dd of=out/a bs=1M seek=9", "cat data/f")
+    with open("out/a", "rb") as file:
+        start, stats = file.read(10 << 20).rstrip(b"\0"), os.stat("out/a")
+    os.truncate("out/a", 0)
+    assert (start.decode(), stats.st_size, stats.st_blocks < 1000) == (PRECIOUS, 1 << 40, True)
+
+
+def database(mode):
+    with closing(sqlite3.connect("out/db")) as db:
+        db.executescript(f"pragma journal_mode={mode}; create table t as select 1 union select 2")
+
+
+EXPORT = """import os, sqlite3
+db = sqlite3.connect("out/db")
+assert db.execute("delete from t").rowcount == 2
+db.commit()
+open("data/export", "w")
+"""
+
+
+@pytest.mark.parametrize("end", ["db.close()", "os._exit(0)"])
+@pytest.mark.parametrize("mode", ["delete", "persist", "wal"])
+def test_database_keeps_its_rows(mode, end):
+    database(mode)
+    program, check = python(EXPORT + end), python_check(EXPORT + end)
+    with unchanged():
+        assert causes(crash(program, check, "--failures", "enospc")) == []
+
+
+def test_database_that_another_process_has_open_is_refused():
+    database("wal")
+    with closing(sqlite3.connect("out/db")) as db:
+        db.execute("insert into t values (3)")
+        assert "another process has it open" in reason(crash(python(EXPORT), "ls data"))
+        db.commit()
+        assert db.execute("select count(*) from t").fetchall() == [(3,)]
+
+
+@pytest.mark.parametrize(
+    "use", ["rm out/a", "mv out/sub data/", "mv out/sub done", "sed -i 1d out/a", ": > out/a"]
+)
+def test_input_that_the_program_consumes_needs_a_check(use):
+    with unchanged():
+        assert "the program consumes" in reason(crash(f"cat out/a > data/g; {use}"))
+
+
+def test_log_and_empty_folder_need_no_check():
+    os.mkdir("empty")
+    with unchanged():
+        program = f"rmdir empty; {SAFE_RENAME}; echo $$ > out/a; echo $$ >> out/sub/b"
+        assert causes(crash(program)) == []
+
+
+def test_stderr_of_engine_is_no_change():
+    words = (
+        "--dir",
+        "data",
+        "--check",
+        OLD_OR_NEW,
+        "--",
+        "sh",
+        "-c",
+        f"{SAFE_RENAME}; echo x >> log",
+    )
+    with open("log", "a") as log:
+        assert subprocess.run(engine_command("crash", *words), stderr=log).returncode == 0
+    assert Path("log").read_text() == "x\n"
+
+
+def test_function_changes_no_file_that_the_test_has_open_or_mapped(engine_crash):
+    def save():
+        print("function", file=log, flush=True)
+        mapping[:1] = b"X"
+        Path("data/g").touch()
+
+    with open("log", "w") as log, open("out/a", "r+b") as file:
+        with mmap.mmap(file.fileno(), 0) as mapping:
+            engine_crash("data", save, only="kill")
+        print("test", file=log)
+    assert (Path("log").read_text(), Path("out/a").read_text()) == ("test\n", PRECIOUS)
+
+
+# --- signals, and other processes ----------------------------------------------------------------
+
+PAUSE = "touch ready; read line < pipe"
+
+
+@contextmanager
+def paused(program, check=OLD_OR_NEW, code=None):
+    """Start a test, and yield its process once a run has reached `PAUSE`."""
+    os.mkfifo("pipe")
+    os.mkdir("tmp")
+    words = "--dir", "data", "--json", "--workers", 1, "--check", check, "--", "sh", "-ec", program
+    variables = {**os.environ, "TMPDIR": os.path.abspath("tmp")}
+    streams = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    command = engine_command("crash", *words, code=code)
+    with subprocess.Popen(command, env=variables, process_group=0, **streams) as test:
+        try:
+            eventually(Path("ready").exists)
+            yield test
+        finally:
+            test.kill()
+
+
+def resumed(test):
+    Path("pipe").write_text("\n")
+    return reason(json.loads(test.communicate()[0]))
+
+
+def kept_files():
+    return {path.name: path.read_bytes() for path in Path("tmp").glob("saved-by-engine-*/*")}
+
+
+@pytest.mark.parametrize("phase", ["program", "check"])
+@pytest.mark.parametrize("victim", ["SIGINT", "SIGTERM", "SIGKILL", "keeper", "sandbox"])
+def test_changes_are_undone_however_the_test_ends(victim, phase):
+    damage = f"echo other > out/a; rm -r out/sub; mkdir out/new; {PAUSE}"
+    runs = (damage,) if phase == "program" else (RENAME, damage)
+    with unchanged("out"), paused(*runs) as test:
+        family = psutil.Process(test.pid).children(recursive=True)
+        [keeper] = psutil.Process(test.pid).children()
+        if victim.startswith("SIG"):
+            os.killpg(test.pid, signal.Signals[victim])
+        else:
+            (keeper if victim == "keeper" else keeper.children()[0]).kill()
+        assert "Traceback" not in test.communicate()[1]
+        eventually(lambda: not any(map(is_running, family)))
+    assert (Path("ready").exists(), os.listdir("tmp")) == (False, [])
+
+
+@pytest.mark.parametrize("later", ["true", "echo later >> out/a"])
+@pytest.mark.parametrize("phase", ["program", "check"])
+def test_file_that_another_process_writes_too_is_kept_in_both_versions(phase, later):
+    damage = f"echo other > out/a; rm out/sub/b; {PAUSE}; {later}"
+    with paused(*((damage,) if phase == "program" else (RENAME, damage))) as test:
+        with open("out/a", "a") as file:
+            file.write("foreign\n")
+        summary = resumed(test)
+    assert summary.startswith(f"{os.path.abspath('out/a')} is not restored, since another process")
+    assert Path(summary.rpartition(" ")[2]).read_text() == PRECIOUS
+    assert Path("out/a").read_text() == "other\nforeign\n"
+    assert Path("out/sub/b").read_text() == PRECIOUS
+
+
+@pytest.mark.parametrize(
+    ("damage", "path", "kept"),
+    [
+        ("echo more >> out/a", "out/a", {}),
+        ("echo x > out/new", "out/new", {}),
+        ("mkdir out/new", "out/new/foreign", {}),
+        ("mv out/a out/moved", "out/a", {}),
+        ("rm out/a", "out/a", {"a": PRECIOUS.encode()}),
+        (DAMAGES[2], "out/a", {"a": PRECIOUS.encode()}),
+    ],
+)
+def test_work_of_another_process_is_never_undone(damage, path, kept):
+    with paused(f"{RENAME}; {damage}; {PAUSE}") as test:
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT), "w") as file:
+            file.write("F")
+        assert "is not restored, since another process" in resumed(test)
+    assert (Path(path).read_text()[0], kept_files()) == ("F", kept)
+
+
+def test_file_that_another_process_has_opened_meanwhile_is_left_to_it():
+    with paused(f"{RENAME}; echo other > out/a; {PAUSE}") as test, open("out/a", "a"):
+        assert "is not restored" in resumed(test)
+    assert (Path("out/a").read_text(), kept_files()) == ("other\n", {"a": PRECIOUS.encode()})
+
+
+def test_stopped_test_says_where_the_old_version_is():
+    with paused(f"echo other > out/a; {PAUSE}") as test:
+        Path("out/a").write_text("foreign\n")
+        test.send_signal(signal.SIGINT)
+        assert "its old version is" in test.communicate()[1]
+    assert (Path("out/a").read_text(), kept_files()) == ("foreign\n", {"a": PRECIOUS.encode()})
+
+
+def test_database_is_left_whole_if_another_process_writes_to_its_log():
+    database("wal")
+    checkpoint = "db.execute('pragma wal_checkpoint'); db.execute('insert into t values (3)')"
+    program = shlex.join(python(f"{EXPORT}{checkpoint}; db.commit(); os._exit(0)"))
+    insert = "import os, sqlite3; db = sqlite3.connect('out/db', autocommit=True)\n"
+    insert += "db.execute('insert into t values (4)'); os._exit(0)"
+    before = Path("out/db").read_bytes()
+    with paused(f"{program}; {PAUSE}") as test:
+        subprocess.run([sys.executable, "-c", insert], check=True)
+        assert "out/db is not restored" in resumed(test)
+    with closing(sqlite3.connect("out/db")) as db:
+        assert db.execute("select * from t").fetchall() == [(3,), (4,)]
+    assert kept_files()["db"] == before

@@ -116,7 +116,7 @@ def test_last_state_of_a_shell_script_is_what_it_really_leaves():
     assert run(["sh", "-ec", script], cwd="real").code == 0
     same = "diff -r --no-dereference data real/data && test data/c -ef data/h -a -x data/h"
     check = f'! grep -q done "$ENGINE_CRASH_STDERR" || {{ {same} && touch compared; }}'
-    assert causes(crash(script, check, "--only", "kill")) == []
+    assert causes(crash(script, check, "--only", "kill", undo=False)) == []
     assert Path("compared").exists()
 
 
