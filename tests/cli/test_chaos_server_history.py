@@ -13,6 +13,7 @@ from engine.testing.kill_tests.server_chaos.clients import InvalidReply, Request
 from engine.testing.kill_tests.server_chaos.cluster_file import Outline
 from engine.testing.kill_tests.server_chaos.faults import FaultEvent, fault_round
 from engine.testing.kill_tests.server_chaos.load import NoReply
+from engine.testing.kill_tests.server_chaos.losses import Loss
 from engine.testing.kill_tests.server_chaos.problems import BEFORE_FAULTS, of_silence
 from engine.testing.kill_tests.server_chaos.redis_connection import parse_reply
 from engine.testing.kill_tests.server_chaos.violations import explain_all, likely_cause
@@ -184,6 +185,13 @@ def test_story_shows_when_the_older_value_was_written() -> None:
 def test_likely_cause_fits_the_violation(history: list[Operation], cause: str) -> None:
     (wrong,) = explain_all(check(history, Register(), explain=True), {"k": history}, [CUT], 0)
     assert cause in likely_cause(wrong, [CUT], 3)
+
+
+def test_stale_read_after_a_loss_of_data_names_both_causes() -> None:
+    history = [A, through("n2", read(None, 15)), through("n1", read("a", 25))]
+    faults = [CUT._replace(kind="power-loss", losses=(Loss("n2/log", "data", True),))]
+    (wrong,) = explain_all(check(history, Register(), explain=True), {"k": history}, faults, 0)
+    assert re.search("its own copy.*, or .* data of n2/log", likely_cause(wrong, faults, 3))
 
 
 def silence(kind: str, error: str, others_work: bool = False) -> NoReply:

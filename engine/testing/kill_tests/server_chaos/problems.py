@@ -138,7 +138,9 @@ def of_data_elsewhere(cluster: Cluster) -> NoVerdict:
 
 def refusal(cluster: Cluster, reason: str, log_end: list[str]) -> UsageError:
     """Return the error for a node that has failed before it ever worked."""
-    advice = "correct its command" if cluster.is_from_file else "it must serve GET and SET"
+    advice = (
+        "check its log and its command" if cluster.is_from_file else "it must serve GET and SET"
+    )
     error = UsageError(f"{reason[0].upper()}{reason[1:]}: {advice}.")
     error.add_note("\n".join(log_end))
     return error

@@ -12,6 +12,7 @@ from engine.testing.kill_tests.server_chaos.faults import DISK_KINDS, FaultEvent
 from engine.testing.kill_tests.server_chaos.job_load import JobLoad
 from engine.testing.kill_tests.server_chaos.jobs import cause_of_lost_jobs
 from engine.testing.kill_tests.server_chaos.key_load import KeyLoad
+from engine.testing.kill_tests.server_chaos.losses import cause_of_losses
 from engine.testing.kill_tests.server_chaos.runner import ServerRun
 from engine.testing.kill_tests.server_chaos.violations import RESENDING, likely_cause
 from engine.testing.kill_tests.server_chaos.workload import READ, WRITE
@@ -32,7 +33,11 @@ def describe_run(run: ServerRun) -> tuple[str, list[str], dict[str, Any]]:
         "log": run.log_end,
     }
     if run.verdict == "failed" and run.has_broken_down:
-        result["cause"] = likely_cause(None, run.faults, len(run.nodes.names))
+        folder = f"{run.exited}/" if run.exited and len(run.nodes.names) > 1 else ""
+        losses = [loss for fault in run.faults[-1:] for loss in fault.losses]
+        result["cause"] = (
+            cause_of_losses([one for one in losses if one.path.startswith(folder)]) or None
+        )
     lines = [f"faults   {_count_faults(run)}"]
     if isinstance(run.load, KeyLoad):
         reason = "the history is linearizable"

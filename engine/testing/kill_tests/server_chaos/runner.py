@@ -74,6 +74,8 @@ class ServerRun:
         self.left_out: list[str] = []
         """A clause for each kind of fault that was requested but could not be tested."""
         self.verdict, self.reason = "ok", ""
+        self.exited = ""
+        """The node whose exit has ended the run, if any."""
         self.log_end: list[str] = []
         self.refusal: UsageError | None = None
         """The error to raise instead of a verdict, if a node has failed before it ever worked."""
@@ -159,8 +161,8 @@ class ServerRun:
     def _require_recordings(self) -> None:
         for node, server in self.nodes.servers.items():
             if problem := server.recording_problem:
-                where = f"on {node}, " if len(self.nodes.names) > 1 else ""
-                self._leave_out(DISK_KINDS, "power losses", where + problem)
+                where = f" (on {node})" if len(self.nodes.names) > 1 else ""
+                self._leave_out(DISK_KINDS, "power losses", problem + where)
 
     def _leave_out(self, kinds: Set[str], name: str, reason: str) -> None:
         if not kinds.isdisjoint(self._kinds):
@@ -179,7 +181,7 @@ class ServerRun:
                 error = exited
         self.has_broken_down = isinstance(error, NodeExited | NoReply) or not self.load.has_worked
         if isinstance(error, NodeExited):
-            self.log_end = error.log_end
+            self.exited, self.log_end = error.node, error.log_end
             is_restart = bool(self.faults) and error.node in nodes.starting
             error = problems.of_exit(self._cluster, error, when, is_restart=is_restart)
         elif isinstance(error, NoReply):

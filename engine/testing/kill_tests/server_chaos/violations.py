@@ -124,20 +124,22 @@ def _explain(
     return None
 
 
-def likely_cause(first: WrongKey | None, faults: Sequence[FaultEvent], nodes: int) -> str | None:
+def likely_cause(first: WrongKey, faults: Sequence[FaultEvent], nodes: int) -> str | None:
     """Return a sentence on the likely bug behind the violation `first`, or None if there is no good
-    guess. If `first` is None, the guess is about a node that exited."""
-    before = [faults[number - 1] for number in first.faults] if first else faults[-1:]
+    guess."""
+    before = [faults[number - 1] for number in first.faults]
     losses = [loss for fault in before for loss in fault.losses]
-    if first and first.kind == WRONG_ORDER and " cas " in first.what:
+    if first.kind == WRONG_ORDER and " cas " in first.what:
         return CAUSE_OF_WRONG_CAS
-    if first and not first.was_acknowledged and not losses and nodes > 1:
+    if not first.was_acknowledged and not losses and nodes > 1:
         return CAUSE_OF_EARLY_READ
-    if first and first.kind == STALE_READ and nodes > 1:
-        return CAUSE_OF_STALENESS
+    if first.kind == STALE_READ and nodes > 1:
+        return (
+            f"{CAUSE_OF_STALENESS}, or {cause_of_losses(losses)}" if losses else CAUSE_OF_STALENESS
+        )
     if losses:
         return cause_of_losses(losses)
-    if first and first.kind == LOST_WRITE:
+    if first.kind == LOST_WRITE:
         has_crashed = any(fault.kind in CRASH_KINDS for fault in before)
         return CAUSE_IN_KILL if has_crashed else CAUSE_IN_FAILOVER
     return None
