@@ -299,7 +299,7 @@ class OutsideChanges:
             return file if file.link or stats.st_nlink > 1 or self.is_outside(path) else None
         if not stats.st_nlink or not self.is_outside(path):
             return None
-        self._require_unclaimed(path)
+        self.require_unclaimed(path)
         is_shared = stat.S_ISREG(stats.st_mode) and inode not in self._inherited.values()
         self._files[inode] = _File(path, is_shared=is_shared and is_surely_written(path))
         return self._files[inode]
@@ -371,11 +371,12 @@ class OutsideChanges:
     def _claim(self, path: str) -> None:
         """Reserve a new name and all below it. Parallel runs may only create files of their own."""
         if not self.is_alone:
-            self._require_unclaimed(path)
+            self.require_unclaimed(path)
             self._claims.add(claim := self._claim_of(path))
             os.close(os.open(claim, os.O_CREAT))
 
-    def _require_unclaimed(self, path: str) -> None:
+    def require_unclaimed(self, path: str) -> None:
+        """Raise NeedsToBeAlone if a parallel run has created a path or its folder."""
         for one in () if self.is_alone else (path, os.path.dirname(path)):
             if (claim := self._claim_of(one)) not in self._claims and os.path.exists(claim):
                 raise NeedsToBeAlone(one)

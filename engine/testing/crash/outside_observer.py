@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
-from contextlib import ExitStack, suppress
+from contextlib import nullcontext, suppress
 
 from engine.testing.crash.async_io import AsyncRequests
 from engine.testing.crash.folders import inode_of
@@ -66,18 +66,23 @@ class OutsideObserver(CallObserver):
                 self.read.add(inode_of(stats))
             only_reads = not flags & OPEN_TO_CHANGE
             is_wanted &= not only_reads or "look" in self._inner.verbs
-        with ExitStack() as lock:
-            paths, write = ([], None) if only_reads else self._announce(call, lock)
-            if effects := self._changes.begin():
-                with suppress(ProcessLookupError):
-                    if is_wanted:
-                        yield from self._inner.observe(call)
-                    if call.result is None:
-                        yield EXECUTE_BESIDE_OTHERS if call.name == "splice" else EXECUTE
+        paths = [] if only_reads else _paths_of(call)
+        is_locked = any(map(self._changes.is_outside, paths)) and not _may_block(call, paths[0])
+        # Until the call has ended, neither a thread nor a parallel run may change these paths.
+        with locked(self._changes.store) if is_locked else nullcontext():
+            write = None
+            if call.verb in WRITE_VERBS or call.verb == "truncate":
+                paths, write = self._announce_write(call)
+            elif paths:
+                self._announce(call, paths)
+            effects = self._changes.begin()
+            with suppress(ProcessLookupError):
+                if is_wanted:
+                    yield from self._inner.observe(call)
+                if call.result is None and (effects or is_locked):
+                    yield EXECUTE_BESIDE_OTHERS if call.name == "splice" else EXECUTE
+            if effects:
                 self._end(call, effects, paths, write)
-                return
-        if is_wanted:
-            yield from self._inner.observe(call)
 
     def _end(self, call: StoppedCall, effects: Effects, paths: list[str], write: Write) -> None:
         found, result, size = [*map(lstat, paths)], call.result or 0, None
@@ -87,36 +92,22 @@ class OutsideObserver(CallObserver):
             size = max(write[0], write[1] + result)
         self._changes.end(effects, result < 0, [*filter(None, found)], size)
 
-    def _announce(self, call: StoppedCall, lock: ExitStack) -> tuple[list[str], Write]:
-        """Announce the effects of a call, and return the real paths of its files. The store's lock
-        is taken so that no parallel run changes these paths until the call has ended."""
-        verb, changes = call.verb, self._changes
-        if verb == "async":
-            if self._requests.may_change_files(call):
-                changes.will_use_async_io()
-        elif verb in WRITE_VERBS or verb == "truncate":
-            return self._announce_write(call)
-        if verb not in CHANGE_VERBS:
-            return [], None
-        follows = verb == "open" or (verb == "link" and call.number("flags"))
-        paths = [os.path.realpath(call.path()) if follows else real_name(call.path())]
-        if verb in ("link", "rename"):
-            paths.append(real_name(call.path("new_")))
-        elif verb in METADATA_VERBS and os.path.islink(paths[0]):  # the call may follow it or not
-            paths.append(os.path.realpath(paths[0]))
-        if is_outside := any(map(changes.is_outside, paths)):
-            lock.enter_context(locked(changes.store))
-        if verb == "open":
+    def _announce(self, call: StoppedCall, paths: list[str]) -> None:
+        if call.verb == "open":
             self._announce_open(paths[0], call.number("flags", CREAT))
-        elif verb in METADATA_VERBS:
+        elif call.verb in METADATA_VERBS:
             for path in paths:
                 if stats := lstat(path):
-                    changes.will_set_metadata(path, stats)
-        elif is_outside and _can_change_names(paths[0], paths[-1]):
-            self._announce_names(verb, paths[0], paths[-1], call.number("flags"))
-        return paths, None
+                    self._changes.will_set_metadata(path, stats)
+        elif any(map(self._changes.is_outside, paths)) and _can_change_names(paths[0], paths[-1]):
+            self._announce_names(call.verb, paths[0], paths[-1], call.number("flags"))
 
     def _announce_write(self, call: StoppedCall) -> tuple[list[str], Write]:
+        """Announce a call that changes data, and return the real path of its file."""
+        if call.verb == "async":
+            if self._requests.may_change_files(call):
+                self._changes.will_use_async_io()
+            return [], None
         stats = _stat(path := call.path())
         if not stats or not stat.S_ISREG(stats.st_mode):
             return [], None
@@ -145,6 +136,7 @@ class OutsideObserver(CallObserver):
         only for a link or a rename."""
         changes, source, target = self._changes, lstat(old), lstat(new)
         if verb in ("create", "mkdir", "link"):
+            changes.require_unclaimed(new)
             if not target:
                 changes.will_link(old)
                 changes.will_add(new)
@@ -162,6 +154,24 @@ class OutsideObserver(CallObserver):
             target and (flags & RENAME_NOREPLACE or os.path.samestat(source, target))
         ):
             changes.will_rename(old, new)
+
+
+def _paths_of(call: StoppedCall) -> list[str]:
+    """Return the real paths that a call may open, or whose names or metadata it may change."""
+    if (verb := call.verb) not in CHANGE_VERBS or verb == "truncate":
+        return []
+    follows = verb == "open" or (verb == "link" and call.number("flags"))
+    paths = [os.path.realpath(call.path()) if follows else real_name(call.path())]
+    if verb in ("link", "rename"):
+        paths.append(real_name(call.path("new_")))
+    elif verb in METADATA_VERBS and os.path.islink(paths[0]):  # the call may follow it or not
+        paths.append(os.path.realpath(paths[0]))
+    return paths
+
+
+def _may_block(call: StoppedCall, path: str) -> bool:
+    """Return whether a call opens a pipe or a device, which can wait for another process."""
+    return call.verb == "open" and os.path.exists(path) and not os.path.isfile(path)
 
 
 def _stat(path: str) -> os.stat_result | None:

@@ -108,7 +108,7 @@ def test_checks_with_temporary_files_of_their_own_run_in_parallel():
 
 def test_checks_that_create_the_same_names_leave_nothing():
     with unchanged():
-        check = "mkdir -p new && cat data/f > new/$$ && sleep 0.1"
+        check = "mkdir -p new && cat data/f > new/$$; rm -f new/$$; rmdir new; true"
         assert causes(crash(SAFE_RENAME, check, "--workers", 3)) == []
 
 
