@@ -108,7 +108,7 @@ def engine_chaos(request: pytest.FixtureRequest) -> Callable[..., dict[str, Any]
         parent = str(request.getfixturevalue("tmp_path_factory").getbasetemp())
         report = chaos_server.run_test(parser, parser.parse_args(argv), argv, Event(), parent)
         if report.verdict != "ok":
-            pytest.fail("\n".join(report.lines()), pytrace=False)
+            pytest.fail("\n".join([report.reason, *report.lines()]), pytrace=False)
         return report.to_json()
 
     return chaos

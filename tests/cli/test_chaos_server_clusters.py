@@ -385,7 +385,7 @@ def test_data_outside_of_the_nodes_folders_is_undecided() -> None:
         ('"sleep 100000"', "None", r"command\(node\) of cluster.py returned None"),
         ('"sleep 100000"', "node.ip", r"a node has no ip, but number, name, .*cluster.py:5"),
         ('"sleep 100000"', '["no-server"]', "'no-server', the program of n1 .* is not an exec"),
-        ("import os", "def setup(node): pass", r"write `def setup\(nodes\)`, or rename it"),
+        ("import os", "def setup(node): pass", r"write exactly `def setup\(nodes\)`, or rename it"),
         ("import os", "def setup(nodes): nod", r"function setup .* mistake: NameError"),
         ("node.shared_dir", "nod.shared_dir", r"NameError: .* \(cluster.py:9\)"),
         ("os.rename", "os.renamed", r"has a mistake: AttributeError: .* \(cluster.py:18\)"),

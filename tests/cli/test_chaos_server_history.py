@@ -159,7 +159,11 @@ def test_round_cuts_off_every_node_and_never_a_majority(count: int) -> None:
 @pytest.mark.parametrize("kind", ["terminate", "kill", "power-loss", "torn-write"])
 def test_first_round_crashes_each_node_alone_a_minority_and_all(kind: str, count: int) -> None:
     nodes = [f"n{number}" for number in range(count)]
-    groups = [fault.victims[0] for fault in fault_round(count, 1, [kind], nodes, 10)]
+    groups = [
+        fault.victims[0]
+        for fault in fault_round(count, 1, ["pause", kind], nodes, 10)
+        if fault.kind == kind
+    ]
     assert {(node,) for node in nodes} <= set(groups)
     assert set(map(len, groups)) == {1, max(1, (count - 1) // 2), count}
 

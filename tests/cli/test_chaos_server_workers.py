@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from threading import Event
 from typing import Any
 
 import pytest
@@ -18,7 +19,9 @@ from raw_redis_client import require_program
 from redis_packages import interpreter
 from support import WATCHDOG, CommandResult, engine, engine_command, first_seed, in_soak, run
 
+from engine.testing.kill_tests.server_chaos.cluster import FileCluster
 from engine.testing.kill_tests.server_chaos.jobs import Jobs
+from engine.testing.kill_tests.server_chaos.runner import ServerRun, ServerSettings
 from engine_cmd.instruments.verdicts import EXIT_CODES
 
 pytestmark = pytest.mark.processes
@@ -97,7 +100,7 @@ def test_lost_jobs_are_named_with_their_fault(
     assert {report["faults"][one["fault"] - 1]["kind"] for one in report["lost"]} == {kind}
     assert (cause in report["cause"], report["waited"] >= 2) == (True, True)
     logs = "".join(log.read_text() for log in Path(report["evidence"]).glob("worker?.log"))
-    assert "job1'" in logs
+    assert logs.count("-job") > 10
     assert any(f"{one['job']}'" not in logs for one in report["lost"])
 
 
@@ -128,6 +131,40 @@ def test_jobs_that_return_only_at_a_later_start_are_not_lost() -> None:
     assert (report["restarts"] > 0, report["waited"] >= 5) == (True, True)
 
 
+def test_jobs_that_may_have_finished_unseen_are_not_called_lost(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("QUEUE_MISTAKE", "early-ack")
+    code = changed(QUEUE, '"finished", 0, -1', '"finished", -20, -1')
+    code = changed(code, "JOB_SECONDS = 0.05", "JOB_SECONDS = 0.1")
+    error = report_of("undecided", code, UNTIL_FAILURE, *BRIEF, "--only=kill")["error"]
+    assert "finished() drops jobs" in error
+
+
+@pytest.mark.parametrize(
+    ("action", "error"),
+    [
+        ('name == "worker2" and sys.exit(3)', r"worker2 did not start again after .* worker2"),
+        ("time.sleep(86400)", "does not recover: the workers finish no job any more"),
+    ],
+    ids=["exits", "hangs"],
+)
+@pytest.mark.real_timeouts
+def test_worker_that_trips_over_its_old_file_is_failed(action: str, error: str) -> None:
+    start = f"    os.path.exists(name) and ({action})\n    open(name, 'w').close()\n"
+    code = changed(QUEUE, "    while True:\n", f"{start}    while True:\n")
+    Path("workers.py").write_text(code)
+
+    def shorten_timeout(_: object) -> None:
+        test.nodes.timeout = 8
+
+    with FileCluster("workers.py", WATCHDOG) as cluster:
+        cluster.add_nodes(3, traced=False)
+        settings = ServerSettings(1, ["kill"], 0, 0, WATCHDOG, wait=1)
+        (test := ServerRun(cluster, settings, Event(), shorten_timeout)).run()
+    assert (test.verdict, bool(re.search(error, test.reason))) == ("failed", True), test.reason
+
+
 def test_jobs_that_need_no_worker_are_undecided() -> None:
     code = changed(QUEUE, 'db.rpush("queue", job)', 'db.rpush("finished", job)')
     error = report_of("undecided", code, ONE_ROUND, "--only=kill")["error"]
@@ -155,6 +192,12 @@ def test_stopped_test_names_the_missing_jobs(monkeypatch: pytest.MonkeyPatch) ->
         ('"worker": 2', '"workers": 2', 'give the number of nodes for "worker"'),
         ('"worker": 2', '"worker": 7', "at most 7"),
         ("JOB_SECONDS =", "FAULTY_ROLES = 'broker'; JOB_SECONDS =", "list some of the roles"),
+        (
+            "JOB_SECONDS =",
+            "FAULTY_ROLE = []; JOB_SECONDS =",
+            "has FAULTY_ROLE, but no FAULTY_ROLES",
+        ),
+        ("ROLES =", "roles =", "has roles, but no ROLES"),
         ("def finished(self)", "def done(self)", r"needs `def finished\(self\)`"),
         ("def submit(self, job)", "def submit(self)", r"needs `def submit\(self, job\)`"),
         ('lrange("finished", 0, -1)', 'hgetall("finished")', "returned {} instead of a list"),
@@ -172,8 +215,8 @@ def test_nodes_cannot_be_given_beside_roles() -> None:
     assert "leave out --nodes" in engine(*CHAOS, "--nodes=3").err
 
 
-def test_job_is_missing_until_all_nodes_list_it_and_again_if_it_vanishes() -> None:
-    jobs = Jobs("", ["n1", "n2"])
+def test_item_is_missing_until_all_nodes_list_it_and_again_if_it_vanishes() -> None:
+    jobs = Jobs("", ["n1", "n2"], has_workers=False)
     jobs.accept(job := jobs.new_job(0))
     jobs.record_listing("n1", [job, job, "other"], 1)
     jobs.blame(1)

@@ -9,6 +9,8 @@ import re
 import sys
 import traceback
 from collections.abc import Iterable, Mapping
+from difflib import get_close_matches
+from importlib.util import find_spec
 from types import ModuleType
 from typing import Any
 
@@ -25,6 +27,7 @@ HOOKS = SETUP, CHECK = "setup", "check"
 WORKER = "worker"
 NODES_MAX = 7
 MODULE = "cluster_file"
+"""Name of the file's module if its own name is that of another module, such as `redis`."""
 ERROR_CHARS_MAX = 200
 
 
@@ -74,11 +77,16 @@ class ClusterFile:
 
     def __init__(self, path: str) -> None:
         self._path = path
-        self._module = sys.modules[MODULE] = ModuleType(MODULE)
-        self._module.__file__ = self._real_path = os.path.abspath(path)
+        self._real_path = os.path.abspath(path)
         sys.argv = [path]
         # At the end, so that a file named redis.py does not hide the library.
         sys.path.append(os.path.dirname(self._real_path))
+        # Libraries for jobs name a task after its module, which the workers import by this name.
+        name = os.path.basename(path).removesuffix(".py")
+        spec = find_spec(name) if name.isidentifier() and name not in sys.modules else None
+        name = name if spec and spec.origin == self._real_path else MODULE
+        self._module = sys.modules[name] = ModuleType(name)
+        self._module.__file__ = self._real_path
         try:
             exec(compile(read_python(path), self._real_path, "exec"), vars(self._module))
         except UsageError:
@@ -147,13 +155,21 @@ class ClusterFile:
         for name in hooks:
             if [*signature(function := getattr(self._module, name)).parameters][:1] != ["nodes"]:
                 raise UsageError(
-                    f"engine calls `{name}` of {self._path} with the list of nodes: write "
+                    f"engine calls `{name}` of {self._path} with the list of nodes: write exactly "
                     f"`def {name}(nodes)`, or rename it if it has another purpose."
                 )
             self._require(function, f"`def {name}(nodes)`", 1)
         return hooks
 
     def _read_roles(self) -> None:
+        names = {name.upper(): name for name in vars(self._module)}
+        for wanted in "ROLES", "FAULTY_ROLES":
+            close = get_close_matches(wanted, names, cutoff=0.85)
+            if close and not hasattr(self._module, wanted):
+                raise UsageError(
+                    f"{self._path} has {names[close[0]]}, but no {wanted}: correct that name, or "
+                    "choose a different one if it has another purpose."
+                )
         roles = getattr(self._module, "ROLES", {})
         faulty = getattr(self._module, "FAULTY_ROLES", [WORKER] if roles else [])
         if roles != {} and not (

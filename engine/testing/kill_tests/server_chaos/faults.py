@@ -127,6 +127,7 @@ def fault_round(
 
     # A cluster takes seconds to recover, so each crash has only one moment.
     everyone, moment_of_round = [tuple(nodes)], moments[(number - 1) % len(moments)]
+    crash_kinds = [kind for kind in kinds if kind in CRASH_KINDS]
     turns = cycle(rng.sample(moments, len(moments)))
     for kind in kinds:
         if len(nodes) == 1:
@@ -135,8 +136,12 @@ def fault_round(
                 is_series = moment in (AFTER_METADATA, IN_RECOVERY) or kind == TORN_WRITE
                 yield fault(kind, everyone, moment, SERIES if is_series else 1)
         elif kind in CRASH_KINDS:
-            # Each node has a turn, so one of these crashes hits the leader, if there is one.
-            alone = [(node,) for node in rng.sample(nodes, len(nodes))]
+            # The first kind gives each node a turn, so it hits the leader, if there is one.
+            alone = (
+                [(node,) for node in rng.sample(nodes, len(nodes))]
+                if kind == crash_kinds[0]
+                else []
+            )
             for group in dict.fromkeys([*alone, _minorities(nodes, rng)[0]]):
                 yield fault(kind, [group], BEFORE_SYNC if kind == TORN_WRITE else next(turns))
             yield fault(kind, everyone, BEFORE_SYNC if kind == TORN_WRITE else moment_of_round)

@@ -13,7 +13,7 @@ from random import Random
 from time import monotonic, monotonic_ns
 
 from engine.testing.kill_tests.server_chaos.clients import LoadClient, LoadClients, RequestSource
-from engine.testing.kill_tests.server_chaos.faults import ServerFault
+from engine.testing.kill_tests.server_chaos.faults import CRASH_KINDS, ServerFault
 from engine.testing.kill_tests.server_chaos.helper import NoVerdict
 from engine.testing.kill_tests.server_chaos.jobs import Jobs
 from engine.testing.kill_tests.server_chaos.load import (
@@ -23,7 +23,8 @@ from engine.testing.kill_tests.server_chaos.load import (
     Load,
     NoReply,
 )
-from engine.testing.kill_tests.server_chaos.nodes import Nodes, RunEnded
+from engine.testing.kill_tests.server_chaos.nodes import RESTART_SECONDS, Nodes, RunEnded
+from engine.testing.kill_tests.server_chaos.problems import SystemFailed
 from engine.testing.kill_tests.server_chaos.workload import READ, WRITE
 from engine.verify.history import Operation
 
@@ -44,7 +45,7 @@ class JobLoad(Load):
     def __init__(self, nodes: Nodes, wait: float, on_progress: Callable[[str], None]) -> None:
         super().__init__(nodes)
         self.wait_seconds, self._on_progress = wait, on_progress
-        self.jobs = Jobs(self._prefix, self._client_nodes)
+        self.jobs = Jobs(self._prefix, self._client_nodes, has_workers=bool(self._cluster.workers))
         self.waited = 0.0
         """The longest wait for a missing job, in seconds."""
         self.restarts = 0
@@ -83,10 +84,11 @@ class JobLoad(Load):
         finally:
             self.waited = max(self.waited, monotonic() - began)
         if self.jobs.missing:
-            self._nodes.require_steady(self.wait_seconds)
             if not self._nodes.faults:
                 raise self._unfinished()
             self.jobs.blame(len(self._nodes.faults))
+            self._rule_out_other_causes()
+        if self.jobs.missing:
             self.is_lost = True
             raise RunEnded
 
@@ -99,8 +101,8 @@ class JobLoad(Load):
             return ""
         number, jobs = next(iter(self.jobs.by_fault().items()))
         return (
-            f"lost job: {len(self.jobs.missing)} of {len(self.jobs.accepted)} accepted jobs did "
-            f"not finish; the first, {jobs[0]}, was met by {self._nodes.faults[number - 1]}"
+            f"lost job: {len(self.jobs.missing)} of {len(self.jobs.accepted)} accepted jobs are "
+            f"missing; the first, {jobs[0]}, was met by {self._nodes.faults[number - 1]}"
         )
 
     def await_reply(self, node: str) -> None:
@@ -116,7 +118,7 @@ class JobLoad(Load):
                 raise NoReply(node, READ, clients.last_errors.get(node))
 
     def finds_data(self) -> bool:
-        recorded, self.jobs = self.jobs, Jobs(self._prefix, self._client_nodes)
+        recorded, self.jobs = self.jobs, Jobs("", self._client_nodes, has_workers=False)
         try:
             self._await_jobs(0)
             return any(map(self.jobs.runs, recorded.accepted))
@@ -126,23 +128,28 @@ class JobLoad(Load):
     def _restart_workers(self) -> None:
         """A set or a stream has no workers."""
 
+    def _rule_out_other_causes(self) -> None:
+        """Raise an exception if the missing jobs may not be lost."""
+
     def _submit(self, count: int) -> None:
         with self.clients() as clients:
             self.write(clients, count)
 
     def _await_first_jobs(self) -> None:
-        """Raise NoVerdict unless all jobs finish, and are still listed a second time."""
-        for _ in range(2):
-            self._await_jobs(self._nodes.timeout)
-            if self.jobs.missing:
-                raise self._unfinished()
+        """Raise NoVerdict unless all jobs finish."""
+        self._await_jobs(self._nodes.timeout)
+        if self.jobs.missing:
+            raise self._unfinished()
 
     def _unfinished(self) -> NoVerdict:
-        listed = next((job for one in self.jobs.listings.values() for job in one), None)
-        example = "nothing" if listed is None else f"names such as {listed!r:.60}"
+        job = min(self.jobs.missing)
+        node = next(node for node, listing in self.jobs.listings.items() if job not in listing)
+        listed = next(iter(self.jobs.listings[node]), None)
+        example = "nothing" if listed is None else f"others, such as {listed!r:.60}"
+        need = "a worker must run it" if self._cluster.workers else "it must reach every node"
         return NoVerdict(
-            f"{min(self.jobs.missing)} did not finish even before any fault; finished() lists "
-            f"{example}: let each call list all finished jobs, by the names that submit got"
+            f"{job} is missing even before any fault, and finished() through {node} lists "
+            f"{example}: {need}, and finished() must list it by that name"
         )
 
     def _await_jobs(self, seconds: float, fewer_than: int = 1) -> None:
@@ -258,6 +265,22 @@ class WorkerLoad(JobLoad):
         self._await_jobs(self._quiet_seconds)
         self.jobs.blame(len(self._nodes.faults))
 
+    def check_after_kind(self) -> None:
+        """Also wait until each node has stayed up for a while, since the other workers may hide
+        that one does not start again."""
+        super().check_after_kind()
+        nodes = self._nodes
+
+        def starting() -> int:
+            codes = {one.node: one.code for one in nodes.exits}
+            latest = max(
+                [0, *(at for node, at in nodes.start_times.items() if codes.get(node) != 0)]
+            )
+            return int(monotonic() < latest + self._start_seconds + RESTART_SECONDS)
+
+        if not self._exchange(self._clients, lambda *_: None, starting, nodes.timeout):
+            nodes.require_steady(nodes.timeout)
+
     def lead_up_to(self, clients: LoadClients, fault: ServerFault) -> None:
         self._await_progress(self._request)
         # The test cannot see when a worker is ready, so it gets the time of the first start. The
@@ -312,6 +335,26 @@ class WorkerLoad(JobLoad):
             self.restarts += 1
             self._stop_workers(self._cluster.workers)
             self._nodes.start(self._cluster.workers, why="to look for the missing jobs")
+
+    def _rule_out_other_causes(self) -> None:
+        self._nodes.require_steady(self.wait_seconds)
+        crashed = {
+            node for one in self._nodes.faults if one.kind in CRASH_KINDS for node in one.nodes
+        }
+        if self.jobs.has_forgotten and crashed.issubset(self._cluster.workers):
+            raise NoVerdict(
+                "the missing jobs may have finished unseen, since finished() drops jobs that it "
+                "has listed: let each call list all finished jobs"
+            )
+        self._submit(1)
+
+        def new_jobs() -> int:
+            return len(self.jobs.missing) - len(self.jobs.met)
+
+        if not self._exchange(self._clients, self._listing, new_jobs, self._nodes.timeout):
+            raise SystemFailed(
+                f"does not recover: the workers finish no job any more {self._nodes.when()}"
+            )
 
     def _request(self, client: LoadClient, now: int) -> Operation | None:
         if not client.only_reads and len(self.jobs.missing) - len(self.jobs.met) < self._backlog:

@@ -25,12 +25,14 @@ CAUSE_IN_BROKER = "the broker accepts a job before it has stored it, or the resu
 class Jobs:
     """The jobs of a run, whose names begin with `prefix`.
 
-    A job counts as finished while the latest listing of each of `nodes` has it. So it is missing
-    again if its result vanishes.
+    With workers, a job has finished once any of `nodes` has listed it. Without them it is an item
+    of a set, which must be in the latest listing of each node.
     """
 
-    def __init__(self, prefix: str, nodes: Collection[str]) -> None:
-        self._prefix = prefix
+    def __init__(self, prefix: str, nodes: Collection[str], *, has_workers: bool) -> None:
+        self._prefix, self._has_workers = prefix, has_workers
+        self.has_forgotten = False
+        """True if a listing has lacked a job that an earlier one had."""
         self.submitted: dict[str, int] = {}
         """The time at which each job was sent."""
         self.accepted: set[str] = set()
@@ -48,13 +50,17 @@ class Jobs:
 
     def accept(self, job: str) -> None:
         self.accepted.add(job)
-        if not all(job in listing for listing in self.listings.values()):
+        found = [job in listing for listing in self.listings.values()]
+        if not (any(found) if self._has_workers else all(found)):
             self.missing.add(job)
 
     def record_listing(self, node: str, jobs: Sequence[str], requested_at: int) -> None:
-        self.listings[node], self.listed_at[node] = Counter(jobs), requested_at
-        lacking = (self.accepted.difference(listing) for listing in self.listings.values())
-        self.missing = set[str]().union(*lacking)
+        listing, earlier = Counter(jobs), self.listings[node]
+        if self._has_workers and not earlier.keys() <= listing.keys():
+            listing, self.has_forgotten = listing | earlier, True
+        self.listings[node], self.listed_at[node] = listing, requested_at
+        lacking = [self.accepted.difference(one) for one in self.listings.values()]
+        self.missing = set.intersection(*lacking) if self._has_workers else set.union(*lacking)
         self.met = {job: fault for job, fault in self.met.items() if job in self.missing}
 
     def blame(self, fault: int) -> None:

@@ -110,8 +110,8 @@ def of_idle_faults(cluster: Cluster, kind: str) -> NoVerdict:
     if not cluster.workers:
         return NoVerdict(f"no fault of the kind {kind} has met a request")
     return NoVerdict(
-        f"no fault of the kind {kind} has met an unfinished job: let a job take 50 ms or more, in "
-        "a worker, and let finished() list it only afterwards"
+        f"no fault of the kind {kind} has met an unfinished job: let a job take 50 ms or more "
+        "after submit has returned, and let finished() list it only afterwards"
     )
 
 

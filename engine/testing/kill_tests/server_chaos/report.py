@@ -125,6 +125,7 @@ def _describe_jobs(run: ServerRun, load: JobLoad, result: dict[str, Any]) -> Ite
     if load.is_lost:
         fault = run.faults[next(iter(missing)) - 1]
         result["cause"] = cause_of_lost_jobs(fault, run.nodes.cluster.workers)
+    if load.is_lost and run.nodes.cluster.workers:
         result["other_cause"] = (
             f"the jobs return after more than {load.wait_seconds:.0f} s; shorten that time in the "
             "system's settings, or raise --wait"

@@ -179,10 +179,12 @@ class ServerRun:
                 nodes.require_steady(nodes.timeout)
             except NodeExited as exited:
                 error = exited
-        self.has_broken_down = isinstance(error, NodeExited | NoReply) or not self.load.has_worked
+        self.has_broken_down = isinstance(error, NodeExited | NoReply) or not self.faults
         if isinstance(error, NodeExited):
             self.exited, self.log_end = error.node, error.log_end
             is_restart = bool(self.faults) and error.node in nodes.starting
+            if is_restart and (own := [one for one in self.faults if error.node in one.nodes]):
+                when = f"after {own[-1]}"
             error = problems.of_exit(self._cluster, error, when, is_restart=is_restart)
         elif isinstance(error, NoReply):
             self.log_end = nodes.servers[error.node].log.last_lines()
