@@ -175,6 +175,8 @@ class OutsideChanges:
         """Announce a change of a file's data from `offset` on."""
         if not (file := self._changed_file(path, stats)):
             return
+        if path.endswith("-wal"):
+            self._watch_database(path.removesuffix("-wal"))
         if not file.is_own and offset < file.undoable_from:
             _require_unshared(file)
             change = file.change(DATA, path, stats)
@@ -311,6 +313,16 @@ class OutsideChanges:
         self._effects.touched.append(inode_of(stats))
         return file
 
+    def _watch_database(self, path: str) -> None:
+        """Back up a SQLite database whose write-ahead log is changed. Any other process that opens
+        it, even a reader, may copy the log into it."""
+        file = self._file(path, stats) if (stats := lstat(path)) else None
+        if stats and file and not file.is_own and file.undoable_from:
+            self.will_write(path, stats, 0)
+            self._effects.touched.remove(inode_of(stats))
+            file.stamp = stamp_of(stats)
+            self._log.append((), (), {inode_of(stats): file.stamp})
+
     def _require_changeable(self, file: _File, stats: os.stat_result) -> None:
         self._require_tracing()
         if not file.is_own:
@@ -388,8 +400,8 @@ class OutsideChanges:
 def _require_unshared(file: _File) -> None:
     if file.is_shared:
         raise Undecided(
-            f"a change of {file.path} could not be undone, since another process has it open for "
-            "writing: stop that process, or use a copy of the file for the test"
+            f"the run was stopped before it changed {file.path}, since another process has it open "
+            "for writing: stop that process, or use a copy of the file for the test"
         )
 
 

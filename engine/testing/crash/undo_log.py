@@ -262,8 +262,8 @@ class _Rollback:
         if kept:
             return f"{text}: its old version is {' and '.join(kept)}"
         if change.kind == DATA:
-            return f"{text}: the test has appended to its first {change.size:,} bytes"
+            return f"{text}: the test has appended data after its first {change.size:,} bytes"
         if change.kind == RENAMED:
             return f"{text}: the test has renamed it to {change.place}"
-        verb = {ADDED: "created", REMOVED: "removed", METADATA: "changed the metadata of"}
-        return f"{text}: the test has {verb[change.kind]} it"
+        verb = {ADDED: "created it", REMOVED: "removed it", METADATA: "changed its metadata"}
+        return f"{text}: the test has {verb[change.kind]}"

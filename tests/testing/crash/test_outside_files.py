@@ -329,6 +329,16 @@ def test_stopped_test_says_where_the_old_version_is():
     assert (Path("out/a").read_text(), kept_files()) == ("foreign\n", {"a": PRECIOUS.encode()})
 
 
+def test_old_database_is_kept_if_a_reader_copies_the_runs_log_into_it():
+    database("wal")
+    before = Path("out/db").read_bytes()
+    with paused(f"{shlex.join(python(EXPORT + 'os._exit(0)'))}; {PAUSE}") as test:
+        with closing(sqlite3.connect("out/db")) as db:
+            assert db.execute("select * from t").fetchall() == []
+        assert "out/db is not restored" in resumed(test)
+    assert kept_files()["db"] == before
+
+
 def test_database_is_left_whole_if_another_process_writes_to_its_log():
     database("wal")
     checkpoint = "db.execute('pragma wal_checkpoint'); db.execute('insert into t values (3)')"
