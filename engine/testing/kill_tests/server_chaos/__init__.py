@@ -5,7 +5,8 @@
 * `load`: the base of the two workloads, which sends requests and waits for their replies.
 * `key_load`: checks that keys are linearizable. `workload` chooses its requests and records their
   outcomes, and `violations` explains a history that is not linearizable.
-* `job_load`: checks that no accepted job is lost. `jobs` records what became of each job.
+* `job_load`: checks that no accepted job is lost, and `worker_load` keeps workers busy for that.
+  `jobs` records what became of each job.
 * `report` and `evidence`: describe a run, and save its history, logs and data.
 * `nodes`: starts, signals and watches the nodes.
 * `clients`: sends the requests, either through a `redis_connection` or through the user's own

@@ -30,10 +30,11 @@ from engine.testing.kill_tests.server_chaos.faults import (
 )
 from engine.testing.kill_tests.server_chaos.helper import NoVerdict
 from engine.testing.kill_tests.server_chaos.injector import Injector
-from engine.testing.kill_tests.server_chaos.job_load import JobLoad, WorkerLoad
+from engine.testing.kill_tests.server_chaos.job_load import JobLoad
 from engine.testing.kill_tests.server_chaos.key_load import KeyLoad
 from engine.testing.kill_tests.server_chaos.load import NoReply
 from engine.testing.kill_tests.server_chaos.nodes import NodeExited, Nodes, RunEnded
+from engine.testing.kill_tests.server_chaos.worker_load import WorkerLoad
 from engine.testing.kill_tests.server_chaos.workload import WRITE
 
 PROBES_PER_TIMEOUT = 15
