@@ -12,7 +12,9 @@
 * `clients`: sends the requests, either through a `redis_connection` or through the user's own
   client class. `cluster_file` loads that class, and `file_clients` runs it in processes of its own.
 * `cluster`: the nodes, each of which is a `server`. Their `network` is built with `netlink`.
-* `launcher`: the parent process of a server. It uses `disk` to trace the server for power losses.
+* `launcher`: the parent process of a server. With `node_tracer` and `disk`, it records the server
+  for power losses, whose `losses` are classified by `found_losses`.
+* `private_memory` and `sweeper`: keep a node's shared memory from outliving the test.
 * `helper`: starts helper processes such as the launcher.
 * `processes`: finds the processes of a server, and their sockets.
 """

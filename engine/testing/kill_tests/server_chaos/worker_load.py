@@ -13,10 +13,7 @@ from engine.testing.kill_tests.server_chaos.clients import LoadClient, LoadClien
 from engine.testing.kill_tests.server_chaos.faults import CRASH_KINDS, ServerFault
 from engine.testing.kill_tests.server_chaos.helper import NoVerdict
 from engine.testing.kill_tests.server_chaos.job_load import QUIET_SECONDS, WAIT_PARTS, JobLoad
-from engine.testing.kill_tests.server_chaos.load import (
-    FIRST_WRITES,
-    NoReply,
-)
+from engine.testing.kill_tests.server_chaos.load import FIRST_WRITES, NoReply
 from engine.testing.kill_tests.server_chaos.nodes import RESTART_SECONDS, Nodes
 from engine.testing.kill_tests.server_chaos.problems import SystemFailed
 from engine.testing.kill_tests.server_chaos.workload import WRITE
