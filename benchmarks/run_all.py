@@ -35,7 +35,7 @@ FULL_OPTIONS = {
     "costs": "--rounds 5",
     "crowds": "--lanes 1 --rounds 3",
     "queues": "--seconds 2 --jobs 1500 --faults 2",
-    "clusters": "--at-once 3",
+    "clusters": "--at-once 2",
     "workers": "--at-once 3",
 }
 """Options with which `--full` runs the benchmarks. A few tables of docs/benchmarks.md need other
