@@ -57,7 +57,7 @@ class Crash(Record):
     damaged: int = 0
     """Number of the first operation on the file `node` that the crash tears or loses."""
     loses_names: bool = False
-    """Whether the crash undoes a creation, a rename or a removal."""
+    """True if the crash undoes a creation, a rename or a removal."""
 
     @property
     def loses_data(self) -> bool:

@@ -71,7 +71,7 @@ class Injection(Record):
 
     @property
     def is_prepared(self) -> bool:
-        """Whether the target is a call on a file that is prepared outside the folder."""
+        """True if the target is a call on a file that is prepared outside the folder."""
         return self.call[1].startswith("/")
 
 

@@ -95,7 +95,7 @@ class OutsideChanges:
         self.needs_writes = bool(inherited)
         """Tracing writes slows a check down, so it begins only once a run needs it."""
         self.sees_writes = False
-        """Whether the tracer of the current run stops at writes."""
+        """True if the tracer of the current run stops at writes."""
         self._reset()
 
     def _reset(self) -> None:

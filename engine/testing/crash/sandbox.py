@@ -125,7 +125,7 @@ class RecordedRun(Record):
     notes: Sequence[str] = ()
     hit: Hit | None = None
     has_unseen_syncs: bool = False
-    """Whether the program used io_uring or Linux's AIO, whose syncs the recorder cannot see."""
+    """True if the program used io_uring or Linux's AIO, whose syncs the recorder cannot see."""
     preparations: Sequence[Preparation] = ()
 
     @classmethod

@@ -39,7 +39,7 @@ class Jobs:
         self.missing: set[str] = set()
         """The accepted jobs that have not finished."""
         self.met: dict[str, int] = {}
-        """For a missing job, the number of the fault since which it has been missing."""
+        """The number of the first fault after which each missing job was missing."""
         self.listings = {node: Counter[str]() for node in nodes}
         self.listed_at = dict.fromkeys(nodes, 0)
         """The time at which the latest listing of each node was requested."""

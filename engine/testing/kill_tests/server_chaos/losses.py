@@ -1,4 +1,4 @@
-"""What a simulated power loss has destroyed, and the words for it in a report."""
+"""Losses of a simulated power loss, and their descriptions in a report."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Loss(Record):
     lost: str
     """`DATA`, `PART_OF_WRITE`, or `NAME` if a creation, a rename or a removal was undone."""
     is_common: bool
-    """Whether ext4, XFS or btrfs would plausibly show such a loss."""
+    """True if ext4, XFS or btrfs would plausibly show such a loss."""
 
 
 def describe_losses(losses: Sequence[Loss]) -> str:

@@ -18,7 +18,7 @@ from engine.testing.crash.system_calls import call_libc
 NEW_IPC, NO_SUID_OR_DEVICES, DETACH = 0x8000000, 6, 2
 SHM = os.path.realpath("/dev/shm")
 MACHINES_SHM = f"{SHM}/.machine"
-"""Where the node finds the machine's /dev/shm. It is a single mount, so that renames work in it."""
+"""Path of the machine's /dev/shm in a node. It is a single mount, so that renames work in it."""
 
 
 class PrivateMemory:
