@@ -33,8 +33,7 @@ class Metadata(Record):
         """Give a file this metadata. The times of another user's file cannot be set."""
         now = Metadata.of(path)
         if (now.user, now.group) != (self.user, self.group):
-            with suppress(OSError):  # only root may give a file away
-                os.lchown(path, self.user, self.group)
+            os.lchown(path, self.user, self.group)
         if dict(now.extended) != dict(self.extended):
             _set_extended(path, dict(self.extended))
         if os.lstat(path).st_mode != self.mode:

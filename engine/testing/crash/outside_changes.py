@@ -22,6 +22,7 @@ from engine.testing.crash.undo_log import (
     ADDED,
     DATA,
     DISTURBED,
+    DROPPED,
     METADATA,
     REMOVED,
     RENAMED,
@@ -32,10 +33,13 @@ from engine.testing.crash.undo_log import (
     has_stamp,
     locked,
     lstat,
+    names_in,
     stamp_of,
 )
 
 EXEMPT = ("/proc", "/sys")
+UNMAPPED = 65534
+"""The ID that all other users and groups have in a user namespace."""
 WHOLE, NO_TIME, NO_SIZE = 5, 4, 3
 """Lengths of a stamp. The time of a mapped file changes without a call, and with asynchronous I/O
 the size does too."""
@@ -226,6 +230,8 @@ class OutsideChanges:
                 self._require_changeable(file, stats)
                 if stat.S_ISDIR(stats.st_mode) or not file.is_own:
                     self._effects.names.append(self._removal(one, stats, file))
+                else:
+                    self._log.append([Change(DROPPED, one, one, inode_of(stats))], (), {})
                 if not file.link and (stats.st_nlink == 1 or stat.S_ISDIR(stats.st_mode)):
                     self._effects.freed.append(inode_of(stats))
 
@@ -241,7 +247,10 @@ class OutsideChanges:
         else:
             self._require_changeable(file, stats)
             self._require_alone(old)
-            self._effects.names.append(Change(RENAMED, old, new, inode_of(stats)))
+            change = Change(RENAMED, old, new, inode_of(stats), names=[*names_in(old)])
+            self._effects.names.append(change)
+            if not file.is_shared:  # else its writer follows it back, and notices nothing
+                self._effects.touched.append(inode_of(stats))
 
     def will_use_async_io(self) -> None:
         """Announce that files may change from now on without a call that the tracer sees."""
@@ -348,8 +357,8 @@ class OutsideChanges:
         is_folder = stat.S_ISDIR(stats.st_mode)
         if not is_folder and self._link(file, path):
             return change._replace(backup=file.link)
-        if os.geteuid() not in (0, stats.st_uid):
-            raise _no_backup(path, "it belongs to another user")
+        if not file.is_own and not _can_give_owners(stats):
+            raise _no_backup(path, "it belongs to another user or group")
         if is_folder:
             return change
         _require_unshared(file)
@@ -395,6 +404,12 @@ class OutsideChanges:
 
     def _claim_of(self, path: str) -> str:
         return f"{self.store}/claim-{hashlib.sha256(os.fsencode(path)).hexdigest()}"
+
+
+def _can_give_owners(stats: os.stat_result) -> bool:
+    """Return whether this process can create a file with the same user and group."""
+    user, groups = os.geteuid(), {os.getegid(), *os.getgroups()} - {UNMAPPED}
+    return not user or (stats.st_uid == user != UNMAPPED and stats.st_gid in groups)
 
 
 def _require_unshared(file: _File) -> None:

@@ -232,8 +232,8 @@ class _CrashTest:
             kills = len({crash.point for crash in report.crashes if crash.kind == KILL} - {0})
             losses = len({crash.point for crash in report.crashes if crash.kind != KILL})
             report.notes.append(
-                f"this is a sample, with the seed {self._settings.seed}: kills after {kills:,} "
-                f"operations, and power losses after {losses:,}"
+                f"this is a sample, with the seed {self._settings.seed}: kills after "
+                f"{counted(kills, 'operation')}, and power losses after {losses:,}"
             )
         if skipped := [kind for kind in KINDS[1:] if kind not in self._settings.only]:
             report.notes.append(f"not tried: {', '.join(skipped)}")

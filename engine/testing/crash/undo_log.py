@@ -18,6 +18,7 @@ import os
 import re
 import stat
 import tempfile
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 
@@ -31,6 +32,8 @@ from engine.testing.crash.folders import inode_of
 from engine.testing.crash.mappings import files_open_for_writing, is_surely_written
 
 ADDED, REMOVED, RENAMED, DATA, METADATA = "added", "removed", "renamed", "data", "metadata"
+DROPPED = "dropped"
+"""The run has removed a file of its own, which need not come back."""
 ERRORS = "surrogateescape"
 FOREIGN = "another process has used it meanwhile"
 SQLITE_SUFFIX = r"-(journal|wal|shm)$"
@@ -58,6 +61,12 @@ def lstat(path: str) -> os.stat_result | None:
         return None
 
 
+def names_in(path: str) -> set[str]:
+    """Return the paths of all that is below a folder, relative to it."""
+    walk = () if os.path.islink(path) else os.walk(path)
+    return {f"{at}/{name}".removeprefix(path) for at, dirs, files in walk for name in dirs + files}
+
+
 class Change(Record):
     """One change of a file or folder, with all that is needed to undo it."""
 
@@ -71,6 +80,8 @@ class Change(Record):
     backup: str = ""
     """A copy of the file or, if it was removed, perhaps a hard link. An append needs none."""
     size: int = 0
+    names: Sequence[str] = ()
+    """What a renamed folder holds."""
 
 
 def store_of(work: str) -> str:
@@ -142,7 +153,8 @@ class _Rollback:
     backups are moved to a new folder in `parent`."""
 
     def __init__(self, changes: list[Change], stamps: dict[Inode, Stamp], parent: str) -> None:
-        self._changes, self._stamps = changes, stamps
+        self._changes, self._stamps = [one for one in changes if one.kind != DROPPED], stamps
+        self._dropped = Counter(one.inode for one in changes if one.kind == DROPPED)
         self._inherited = files_open_for_writing().values()
         self._parent, self._kept = parent, ""
         self._added = {one.inode for one in changes if one.kind == ADDED}
@@ -159,14 +171,14 @@ class _Rollback:
                 self._leave(change, FOREIGN)
         left, kept = dict[str, Change](), dict[str, list[str]]()
         for change in reversed(self._changes):
-            if not self._reason(change):
+            if is_tried := not self._reason(change):
                 try:
                     if self._undo(change):
                         continue
                     self._leave(change, FOREIGN)
                 except OSError as error:
                     self._leave(change, f"it cannot be restored ({error.strerror})")
-            if change.kind != ADDED or os.path.lexists(change.path):
+            if is_tried or change.kind != ADDED or os.path.lexists(change.path):
                 left[change.path] = change
             if os.path.lexists(change.backup):
                 kept.setdefault(change.path, []).insert(0, self._keep(change))
@@ -187,9 +199,11 @@ class _Rollback:
     def _is_disturbed(self, change: Change) -> bool:
         """Return whether undoing a change could destroy the work of another process."""
         stats = lstat(change.place)
-        if not stats or change.kind in (REMOVED, RENAMED) or inode_of(stats) in self._ours:
+        if not stats or change.kind == REMOVED or (inode := inode_of(stats)) in self._ours:
             return False
-        if not has_stamp(stats, self._stamps.get(inode := inode_of(stats), ())):
+        if change.kind == RENAMED and inode not in self._stamps:
+            return False
+        if not has_stamp(stats, self._stamps.get(inode, ())):
             return True
         if change.kind == METADATA or not stat.S_ISREG(stats.st_mode) or inode in self._inherited:
             return False
@@ -199,13 +213,15 @@ class _Rollback:
         """Undo one change, or return False if another process is in the way."""
         if change.kind == REMOVED:
             return self._is_in_place(change) or self._bring_back(change)
-        if not self._is_in_place(change):  # a pending rename may not have happened
-            at_path = change._replace(place=change.path)
-            return change.kind == ADDED or (change.kind == RENAMED and self._is_in_place(at_path))
+        if not self._is_in_place(change):  # a pending change may not have happened
+            if change.kind == ADDED:
+                self._dropped[change.inode] -= 1
+                return not change.inode or self._dropped[change.inode] >= 0
+            return change.kind == RENAMED and self._is_in_place(change._replace(place=change.path))
         if self._is_disturbed(change):
             return False
         if change.kind == RENAMED:
-            if os.path.lexists(change.path):
+            if os.path.lexists(change.path) or names_in(change.place).difference(change.names):
                 return False
             os.rename(change.place, change.path)
             return True

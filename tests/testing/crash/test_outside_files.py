@@ -15,7 +15,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import engine_command, eventually, is_running
+from support import engine_command, eventually, is_running, run
 from testing.crash.crash_runs import (
     OLD_OR_NEW,
     RENAME,
@@ -148,6 +148,19 @@ def test_files_on_another_file_system_come_back_from_copies():
         after = path.stat()
         assert (after.st_mode, after.st_mtime_ns) == (before.st_mode, before.st_mtime_ns)
         assert path.read_text() == PRECIOUS
+
+
+@pytest.mark.parametrize(("user", "owners"), [(1000, (7, 0)), (1000, (0, 7)), (65534, (7, 7))])
+def test_folder_that_would_come_back_with_other_owners_is_not_removed(user, owners):
+    if os.geteuid():
+        pytest.skip("only root can give a folder away")
+    os.mkdir("empty")
+    os.chown("empty", *owners)
+    words = "--dir", "data", "--json", "--check", OLD_OR_NEW, "--", "sh", "-ec"
+    command = engine_command("crash", *words, f"mkdir own; rmdir own empty; {SAFE_RENAME}")
+    ran = run(["unshare", f"--map-user={user}", f"--map-group={user}", *command])
+    assert "empty, of which no copy can be kept (it belongs to" in reason(json.loads(ran.out))
+    assert os.stat("empty")[stat.ST_UID : stat.ST_GID + 1] == owners
 
 
 def test_huge_sparse_file_is_restored_with_its_holes():
@@ -303,6 +316,8 @@ def test_file_that_another_process_writes_too_is_kept_in_both_versions(phase, la
         ("echo x > out/new", "out/new", {}),
         ("mkdir out/new", "out/new/foreign", {}),
         ("mv out/a out/moved", "out/a", {}),
+        ("mv out/a out/moved", "out/moved", {}),
+        ("mv out/sub out/moved", "out/moved/foreign", {}),
         ("rm out/a", "out/a", {"a": PRECIOUS.encode()}),
         (DAMAGES[2], "out/a", {"a": PRECIOUS.encode()}),
     ],
@@ -313,6 +328,23 @@ def test_work_of_another_process_is_never_undone(damage, path, kept):
             file.write("F")
         assert "is not restored, since another process" in resumed(test)
     assert (Path(path).read_text()[0], kept_files()) == ("F", kept)
+
+
+@pytest.mark.parametrize("make", ["touch", "mkdir"])
+def test_new_file_that_another_process_takes_away_is_named(make):
+    with paused(f"{RENAME}; touch out/job; rm out/job; {make} out/job; {PAUSE}") as test:
+        os.rename("out/job", "out/taken")
+        assert "is not restored, since another process" in resumed(test)
+    assert Path("out/taken").exists()
+
+
+def test_renamed_log_of_another_process_gets_its_name_back():
+    program = f"{SAFE_RENAME}; mv out/sub/b out/b.1; {PAUSE}"
+    with open("out/sub/b", "a") as log, paused(program) as test:
+        print("foreign", file=log, flush=True)
+        Path("pipe").write_text("\n")
+        assert causes(json.loads(test.communicate()[0])) == []
+    assert Path("out/sub/b").read_text() == f"{PRECIOUS}foreign\n"
 
 
 def test_file_that_another_process_has_opened_meanwhile_is_left_to_it():
