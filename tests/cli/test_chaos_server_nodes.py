@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from support import run
+from support import IN_CI, run
 
 from engine.testing.chaos.keeper import Keeper
 from engine.testing.chaos.power_loss.journal import CUT, WRITE
@@ -224,7 +224,7 @@ def use(key, flags):
 MEMORY_NODE = f"""{USE_MEMORY}
 found = use(1, 0)
 assert use(1, 0o1600) == use(2, 0o1600) == 6
-print("found", found)
+os.write(1, b"found %d\\n" % found)
 signal.pause()
 """
 OWNER = f"""{USE_MEMORY}
@@ -273,7 +273,7 @@ OWN_MACHINE += ['mount -t tmpfs tmpfs /dev/shm && exec "$@"', "sh"]
 
 def require_namespaces() -> None:
     if not shutil.which("unshare") or run([*OWN_MACHINE, "true"]).code:
-        pytest.skip("user namespaces are forbidden")
+        (pytest.fail if IN_CI else pytest.skip)("user namespaces are forbidden")
 
 
 @pytest.mark.parametrize("end", ["closed", "killed"])

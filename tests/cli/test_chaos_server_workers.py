@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 from code_rules import ROOT
+from counted_errors import let_events_take_time
 from documented_examples import blocks_of
 from raw_redis_client import require_program
 from redis_packages import interpreter
@@ -145,23 +146,29 @@ def test_jobs_that_may_have_finished_unseen_are_not_called_lost(
     ("action", "error"),
     [
         ('name == "worker2" and sys.exit(3)', r"worker2 did not start again after .* worker2"),
-        ("time.sleep(86400)", "does not recover: the workers finish no job any more"),
+        ("open(f'{name}.hangs', 'w') and time.sleep(86400)", "the workers finish no job any more"),
     ],
     ids=["exits", "hangs"],
 )
-@pytest.mark.real_timeouts
-def test_worker_that_trips_over_its_old_file_is_failed(action: str, error: str) -> None:
+def test_worker_that_trips_over_its_old_file_is_failed(
+    action: str, error: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     start = f"    os.path.exists(name) and ({action})\n    open(name, 'w').close()\n"
     code = changed(QUEUE, "    while True:\n", f"{start}    while True:\n")
     Path("workers.py").write_text(code)
+    signs, record_listing = [], Jobs.record_listing
 
-    def shorten_timeout(_: object) -> None:
-        test.nodes.timeout = 8
+    def count_listing(*arguments: Any) -> None:
+        record_listing(*arguments)
+        signs.extend([arguments] * (len(list(Path().glob("*.hangs"))) == 2))
 
+    monkeypatch.setattr(Jobs, "record_listing", count_listing)
     with FileCluster("workers.py", WATCHDOG) as cluster:
         cluster.add_nodes(3, traced=False)
-        settings = ServerSettings(1, ["kill"], 0, 0, WATCHDOG, wait=1)
-        (test := ServerRun(cluster, settings, Event(), shorten_timeout)).run()
+        settings = ServerSettings(1, ["kill"], 86400, 0, WATCHDOG, wait=1)
+        test = ServerRun(cluster, settings, Event(), lambda _: None)
+        let_events_take_time(monkeypatch, signs if "sleep" in action else test.nodes.exits)
+        test.run()
     assert (test.verdict, bool(re.search(error, test.reason))) == ("failed", True), test.reason
 
 

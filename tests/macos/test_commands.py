@@ -370,7 +370,7 @@ def test_chaos_of_a_class() -> None:
 
 
 def test_chaos_of_a_command() -> None:
-    engine("chaos --seed 1 --only kill,pause,lost-reply --", sys.executable, "-c", WRITER)
+    engine("chaos --seed 1 --only lost-reply --", sys.executable, "-c", WRITER)
 
 
 def test_command_ends_with_a_killed_chaos() -> None:

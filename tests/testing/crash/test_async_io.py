@@ -1,9 +1,9 @@
 """The recorder knows which uses of io_uring and Linux's AIO it cannot follow."""
 
-import shutil
 import sys
 
 import pytest
+from raw_redis_client import require_program
 from support import run
 
 pytestmark = pytest.mark.processes
@@ -91,7 +91,5 @@ def test_only_requests_that_may_change_a_file_blind_the_recorder(requests, is_bl
 
 
 def test_ring_of_node_does_not_blind_the_recorder(data):
-    if not shutil.which("node"):
-        pytest.skip("Node.js is not installed")
     script = "require('fs').promises.writeFile('data/f', 'new', {flush: true})"
-    assert not uses_async_io("node", "-e", script)
+    assert not uses_async_io(require_program("node", "nodejs"), "-e", script)
