@@ -200,6 +200,10 @@ class OutsideChanges:
         if file and (not file.is_own or stat.S_ISDIR(stats.st_mode)):
             self._add(file.change(METADATA, path, stats))
 
+    def will_set_owners(self, path: str, stats: os.stat_result) -> None:
+        if self.concerns(path, stats):
+            _require_restorable_owners(self._files[inode_of(stats)], path, stats)
+
     def will_add(self, path: str, source: str = "") -> None:
         """Announce a new name. If `source` is a folder that moves there, all its entries are
         new."""
@@ -357,8 +361,7 @@ class OutsideChanges:
         is_folder = stat.S_ISDIR(stats.st_mode)
         if not is_folder and self._link(file, path):
             return change._replace(backup=file.link)
-        if not file.is_own and not _can_give_owners(stats):
-            raise _no_backup(path, "it belongs to another user or group")
+        _require_restorable_owners(file, path, stats)
         if is_folder:
             return change
         _require_unshared(file)
@@ -406,10 +409,12 @@ class OutsideChanges:
         return f"{self.store}/claim-{hashlib.sha256(os.fsencode(path)).hexdigest()}"
 
 
-def _can_give_owners(stats: os.stat_result) -> bool:
-    """Return whether this process can create a file with the same user and group."""
+def _require_restorable_owners(file: _File, path: str, stats: os.stat_result) -> None:
+    """Raise Undecided unless this process could give a file its user and group back."""
     user, groups = os.geteuid(), {os.getegid(), *os.getgroups()} - {UNMAPPED}
-    return not user or (stats.st_uid == user != UNMAPPED and stats.st_gid in groups)
+    is_users = stats.st_uid == user != UNMAPPED and stats.st_gid in groups
+    if user and not is_users and not file.is_own:
+        raise _no_backup(path, "it belongs to another user or group")
 
 
 def _require_unshared(file: _File) -> None:

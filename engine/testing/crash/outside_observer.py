@@ -98,6 +98,8 @@ class OutsideObserver(CallObserver):
         elif call.verb in METADATA_VERBS:
             for path in paths:
                 if stats := lstat(path):
+                    if call.verb == "chown":
+                        self._changes.will_set_owners(path, stats)
                     self._changes.will_set_metadata(path, stats)
         elif any(map(self._changes.is_outside, paths)) and _can_change_names(paths[0], paths[-1]):
             self._announce_names(call.verb, paths[0], paths[-1], call.number("flags"))

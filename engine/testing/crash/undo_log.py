@@ -81,7 +81,7 @@ class Change(Record):
     """A copy of the file or, if it was removed, perhaps a hard link. An append needs none."""
     size: int = 0
     names: Sequence[str] = ()
-    """What a renamed folder holds."""
+    """The paths below a renamed folder at the time of the rename, relative to it."""
 
 
 def store_of(work: str) -> str:

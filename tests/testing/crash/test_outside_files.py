@@ -15,6 +15,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from network_namespaces import need_namespaces
 from support import engine_command, eventually, is_running, run
 from testing.crash.crash_runs import (
     OLD_OR_NEW,
@@ -150,17 +151,23 @@ def test_files_on_another_file_system_come_back_from_copies():
         assert path.read_text() == PRECIOUS
 
 
-@pytest.mark.parametrize(("user", "owners"), [(1000, (7, 0)), (1000, (0, 7)), (65534, (7, 7))])
-def test_folder_that_would_come_back_with_other_owners_is_not_removed(user, owners):
-    if os.geteuid():
-        pytest.skip("only root can give a folder away")
+@pytest.mark.parametrize("change", ["rmdir empty", "chgrp $(id -g) empty"])
+@pytest.mark.parametrize(
+    ("user", "owners"), [(1000, (0, 0)), (1000, (7, 0)), (1000, (0, 7)), (65534, (7, 7))]
+)
+def test_ordinary_user_changes_only_folders_whose_owners_can_be_restored(user, owners, change):
+    need_namespaces()  # in one, the files of root belong to `user`
     os.mkdir("empty")
     os.chown("empty", *owners)
     words = "--dir", "data", "--json", "--check", OLD_OR_NEW, "--", "sh", "-ec"
-    command = engine_command("crash", *words, f"mkdir own; rmdir own empty; {SAFE_RENAME}")
-    ran = run(["unshare", f"--map-user={user}", f"--map-group={user}", *command])
-    assert "empty, of which no copy can be kept (it belongs to" in reason(json.loads(ran.out))
+    program = f"mkdir own; chgrp $(id -g) own; rmdir own; {change}; {SAFE_RENAME}"
+    ordinary = "unshare", f"--map-user={user}", f"--map-group={user}"
+    report = json.loads(run([*ordinary, *engine_command("crash", *words, program)]).out)
     assert os.stat("empty")[stat.ST_UID : stat.ST_GID + 1] == owners
+    if any(owners):
+        assert "empty, of which no copy can be kept (it belongs to" in reason(report)
+    else:
+        assert causes(report) == []
 
 
 def test_huge_sparse_file_is_restored_with_its_holes():
