@@ -42,6 +42,23 @@ def threshold_flag(parser: Parser, default: float | None) -> None:
     parser.option("--threshold", "PERCENT", help_text, type=_percent, default=default)
 
 
+def judge_flag(parser: Parser, default_text: str = "all three") -> None:
+    help_text = (
+        "figures that decide the verdict, out of cpu, elapsed and memory, with commas between them "
+        f"(default: {default_text})"
+    )
+    parser.option("--judge", "LIST", help_text, type=_figures)
+
+
+def _figures(text: str) -> list[str]:
+    from engine.bench.compare import FIGURES
+
+    names = [name.strip().lower() for name in text.split(",")]
+    if unknown := [name for name in names if name not in FIGURES]:
+        raise ArgumentTypeError(f"{unknown[0]!r} is not one of {', '.join(FIGURES)}")
+    return names
+
+
 def _percent(text: str) -> float:
     try:
         if 0 <= (value := float(text.removesuffix("%"))) <= 1000:
@@ -85,9 +102,9 @@ def print_report(flags: Namespace, report: Report) -> int:
             page = flags.page_file.shown
         except EngineError as error:
             failure = CheckFailed(f"The page {error}")
-    print_warnings(report.warnings)
     if not flags.json:
         _print_text(report, page, as_markdown=flags.markdown)
+    print_warnings(report.warnings)
     result = {**to_json(report), "page": page}
     if failure is not None:
         return fail_with_result(flags, failure, result)
@@ -102,17 +119,14 @@ def _print_text(report: Report, page: str | None, *, as_markdown: bool) -> None:
     machine = report.machine
     if terminal_width(sys.stdout):  # without the time of day, it fits two lines
         machine = machine | {"when": machine["when"].partition("T")[0]}
-    head, findings = [report.title, machine_line(machine)], list(report.findings)
-    if not (report.details or {}).get("outputs_equal", True):
-        head.insert(0, findings.pop(0))
+    head = [report.title, machine_line(machine)]
     if as_markdown:
-        print_markdown(head, tables_of(report), findings)
+        print_markdown([*report.answer], tables_of(report), [*report.findings, *head])
         return
-    print_lines(*head)
+    print_lines(*report.answer, *([""] if report.answer else []), *head)
     for table in tables_of(report):
         print_lines("", *table_lines(table))
-    lines = ["", *findings, *([f"Plots: {page}"] if page else [])]
-    print_lines(*lines)
+    print_lines("", *report.findings, *([f"Plots: {page}"] if page else []))
 
 
 def print_markdown(head: list[str], tables: list[Table], findings: list[str]) -> None:

@@ -16,7 +16,7 @@ from typing import Any
 
 from engine.bench import run_report
 from engine.bench.command_runs import Command, CommandProgram
-from engine.bench.compare import Comparison, MetricPair, compare_pairs
+from engine.bench.compare import FIGURES, Comparison, MetricPair, compare_pairs
 from engine.bench.critical_path import Concurrency, concurrency_of
 from engine.bench.growth import Parameter, add_growth
 from engine.bench.results import Case, Metric, Report, Table
@@ -38,11 +38,6 @@ smaller peak, an increase counts only if it exceeds that fraction of this value,
 vary too much with the timing of the samples."""
 SHORT_SECONDS = 0.01
 LINGERING_SECONDS = 0.1
-VERDICT_METRICS = {
-    "cpu": ("cpu_seconds", "cpu_seconds_in_turns"),
-    "elapsed": ("path_seconds", "seconds"),
-    "memory": ("largest_mb", "memory_mb"),
-}
 
 
 class CommandBenchmark:
@@ -122,9 +117,7 @@ class CommandBenchmark:
         first, *others = (command.name for command in self._commands)
         verdicts, findings = {}, []
         for case, own in comparison.by_case().items():
-            verdicts[case] = {
-                name: own.only(keys).verdict for name, keys in VERDICT_METRICS.items()
-            }
+            verdicts[case] = {figure: own.only(figure).verdict for figure in FIGURES}
             text = "CPU time {cpu}, elapsed time {elapsed}, memory {memory}".format(
                 **verdicts[case]
             )

@@ -2,8 +2,8 @@
 not.
 
 Each figure is a trimmed mean of the rounds, so that one disturbed round in five has no effect. The
-difference of two figures is checked with Yuen's test, or with that of Tukey and McLaughlin if the
-rounds are paired. There are two tests for each metric:
+difference of two figures is checked with Yuen's test. If the rounds are paired, the logarithm of
+their ratio is checked with that of Tukey and McLaughlin. There are two tests for each metric:
 
 * The metric is *worse* if its loss exceeds the noise. The significance level is divided among all
   metrics (Bonferroni), since any of them can raise a false alarm.
@@ -19,13 +19,22 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Sequence
+from functools import cache
 from statistics import fmean, variance
 from typing import Any
 
-from engine.bench.results import Case, Metric, Report, Table
+from engine.bench.results import (
+    SINGLE_SAMPLE_NOISE,
+    Case,
+    Metric,
+    Report,
+    Table,
+    format_figure,
+    format_percent,
+)
 from engine.errors import UsageError
+from engine.mapreduce.units import plural
 from engine.record import Record
-from engine.web.plots import format_number
 
 ERROR_RATE = 0.05
 """Accepted probability of each kind of wrong verdict: reporting a loss where there is none, and
@@ -42,6 +51,23 @@ FREE_CORES_RATIO = 1.15
 that may explain the verdict, and the comparison is left undecided."""
 MACHINE_KEYS = ("cpu", "cores", "filesystem")
 """Keys of a machine's description. A comparison warns if its two reports differ in one of them."""
+FIGURES = ("cpu", "elapsed", "memory")
+"""The kinds of metrics, among which the user can choose those that decide the verdict."""
+NOUNS = {
+    "cpu_seconds": "CPU time",
+    "cpu_seconds_in_turns": "CPU time on all cores",
+    "path_seconds": "time on an idle machine",
+    "seconds": "elapsed time",
+    "largest_mb": "memory of the largest process",
+    "memory_mb": "total memory",
+}
+"""Names of metrics in sentences. Other metrics go by the label of their column."""
+TINY = 1e-12
+
+
+def figure_of(key: str) -> str:
+    """Return the kind of the metric `key`, out of `FIGURES`. Rates and latencies are "elapsed"."""
+    return "cpu" if key.startswith("cpu") else "memory" if key.endswith("_mb") else "elapsed"
 
 
 class MetricPair(Record):
@@ -60,8 +86,8 @@ class MetricPair(Record):
 
 
 class Change(Record):
-    """The comparison of one metric of one case between two results. `change`, `noise` and
-    `loss_max` are fractions of `before`."""
+    """The comparison of one metric of one case between two results. `change`, `noise`, `bounds`
+    and `loss_max` are fractions of `before`."""
 
     case: str
     metric: str
@@ -79,16 +105,40 @@ class Change(Record):
     None if it cannot be computed."""
     judged: bool = True
     """Whether this change counts for the overall verdict. It is False for a cross-check (a noisy,
-    secondary metric) that shows no loss."""
+    secondary metric) that shows no loss, and for a change that `is_ignored`."""
     doubt: str = ""
     """Why the verdict is `unknown`, if the cause is something other than noise; else ""."""
+    bounds: tuple[float, float] | None = None
+    """Confidence interval of `change`, at a level of 95 % or more; `noise` is half its width."""
+    is_ignored: bool = False
+    """True if the user has left this kind of metric out of the verdict."""
+
+    @property
+    def subject(self) -> str:
+        return f"{NOUNS.get(self.metric, self.label)} ({self.case})"
+
+    def percent(self, share: float, sign: str = "") -> str:
+        return format_percent(share, self.noise_or_default, sign)
+
+    @property
+    def noise_or_default(self) -> float:
+        return SINGLE_SAMPLE_NOISE if self.noise is None else self.noise
 
     def remark(self) -> str:
+        if self.is_ignored:
+            return "not judged"
         if self.verdict != "unknown":
             return "" if self.verdict == "same" else self.verdict
         if self.doubt:
             return self.doubt
-        return "too few rounds" if self.loss_max is None else f"may be {self.loss_max:.1%} worse"
+        if self.loss_max is None:
+            return "too few rounds"
+        return f"may be {_loss_text(self.loss_max)} worse"
+
+
+def _loss_text(share: float) -> str:
+    """Format the upper bound of a loss with two digits."""
+    return format_percent(share, share / 10)
 
 
 class Comparison(Record):
@@ -101,12 +151,12 @@ class Comparison(Record):
     def judged(self) -> list[Change]:
         return [change for change in self.changes if change.judged]
 
-    def count_of(self, verdict: str) -> int:
-        return sum(change.verdict == verdict for change in self.judged)
+    def having(self, verdict: str) -> list[Change]:
+        return [change for change in self.judged if change.verdict == verdict]
 
-    def only(self, metrics: Collection[str]) -> Comparison:
-        """Return a copy of this comparison that has only the metrics with these keys."""
-        return self._replace(changes=[one for one in self.changes if one.metric in metrics])
+    def only(self, figure: str) -> Comparison:
+        """Return a copy of this comparison that has only the metrics of one kind."""
+        return self._replace(changes=[c for c in self.changes if figure_of(c.metric) == figure])
 
     def by_case(self) -> dict[str, Comparison]:
         cases: dict[str, Comparison] = {}
@@ -120,35 +170,46 @@ class Comparison(Record):
         comparison is in doubt, and otherwise `ok`."""
         if self.doubt:
             return "undecided"
-        if self.count_of("worse"):
+        if self.having("worse"):
             return "worse"
-        return "undecided" if self.count_of("unknown") else "ok"
+        return "undecided" if self.having("unknown") else "ok"
 
     def table(self, before: str = "A", after: str = "B") -> Table:
         rows = [["", "", before, after, "change", "noise", ""]]
-        for one in self.judged:
-            means = (format_number(one.before), format_number(one.after))
-            change = "" if one.change is None else f"{one.change:+.1%}"
-            noise = "" if one.noise is None else f"±{one.noise:.1%}"
-            rows.append([one.case, one.label, *means, change, noise, one.remark()])
+        for one in self.changes:
+            if not (one.judged or one.is_ignored):
+                continue
+            noise = one.noise_or_default * abs(one.before)
+            means = (format_figure(one.before, noise), format_figure(one.after, noise))
+            change = "" if one.change is None else one.percent(one.change, "+")
+            width = "" if one.noise is None else f"±{one.percent(one.noise)}"
+            rows.append([one.case, one.label, *means, change, width, one.remark()])
         return Table("", rows)
 
     def summary(self) -> str:
-        worse, better, same, unknown = map(self.count_of, ("worse", "better", "same", "unknown"))
-        counts = f"{worse} worse, {better} better, {same} no worse than the threshold"
-        if self.verdict != "undecided":
-            return f"{counts}, {unknown} undecided." if unknown else f"{counts}."
+        """Return the verdict and its reason, as one sentence."""
         if self.doubt:
-            return f"undecided: {counts}, but {self.doubt}."
-        if doubts := [one.doubt for one in self.judged if one.doubt]:
-            return f"undecided: {counts}, but {doubts[0]}; measure again on an idle machine."
-        losses = [one.loss_max for one in self.judged if one.verdict == "unknown"]
-        if None in losses:
+            return f"undecided: {self.doubt}."
+        if worse := self.having("worse"):
+            one = max(worse, key=lambda change: abs(change.change or 0))
+            amount = "" if one.change is None else f" by {one.percent(abs(one.change))}"
+            more = f", and {plural(len(worse) - 1, 'other figure')}" if worse[1:] else ""
+            return f"worse: {one.subject}{amount}{more}."
+        if not (unknown := self.having("unknown")):
+            kinds = sorted({figure_of(one.metric) for one in self.judged})
+            is_partial = any(one.is_ignored for one in self.changes)
+            scope = f", judging only {' and '.join(kinds)}" if is_partial else ""
+            return f"ok: nothing is worse by more than the threshold{scope}."
+        if doubted := [one for one in unknown if one.doubt]:
+            one = doubted[0]
+            return f"undecided: {one.subject}, since {one.doubt}; measure on an idle machine."
+        if any(one.loss_max is None for one in unknown):
             return "undecided: too few rounds show the noise; measure with --rounds 5 or more."
+        one = max(unknown, key=lambda change: change.loss_max or 0)
         return (
-            f"undecided: {counts}, but the noise could hide a loss of "
-            f"{max(filter(None, losses)):.1%}; measure with more --rounds (four times as many "
-            "halve the noise) on an idle machine, or raise --threshold."
+            f"undecided: the noise could hide a loss of {_loss_text(one.loss_max or 0)} in "
+            f"{one.subject}; measure with more --rounds on an idle machine, raise --threshold, or "
+            "choose other figures with --judge."
         )
 
     def to_json(self) -> dict[str, Any]:
@@ -161,7 +222,9 @@ class Comparison(Record):
         }
 
 
-def compare_reports(before: Report, after: Report, threshold: float) -> Comparison:
+def compare_reports(
+    before: Report, after: Report, threshold: float, figures: Collection[str] = FIGURES
+) -> Comparison:
     """Compare the reports of two separate runs of a benchmark, metric by metric. Raises UsageError
     if they cannot be compared."""
     if before.kind != after.kind:
@@ -169,7 +232,7 @@ def compare_reports(before: Report, after: Report, threshold: float) -> Comparis
             f"A is from `bench {before.kind}` and B from `bench {after.kind}`: give two results "
             "of the same benchmark."
         )
-    changes = compare_cases(before.cases, after.cases, threshold, paired=False)
+    changes = compare_cases(before.cases, after.cases, threshold, paired=False, figures=figures)
     comparison = Comparison(changes, _warnings(before, after))
     return comparison._replace(doubt=_doubt(comparison.verdict, before, after))
 
@@ -191,7 +254,12 @@ def _doubt(verdict: str, before: Report, after: Report) -> str:
 
 
 def compare_cases(
-    before: list[Case], after: list[Case], threshold: float, *, paired: bool
+    before: list[Case],
+    after: list[Case],
+    threshold: float,
+    *,
+    paired: bool,
+    figures: Collection[str] = FIGURES,
 ) -> list[Change]:
     """Compare every metric that both lists of cases have. A relative change up to `threshold`
     counts as no change.
@@ -207,26 +275,38 @@ def compare_cases(
         MetricPair(key[0], old[key], new[key], is_cross_check=old[key].too_few or new[key].too_few)
         for key in common
     ]
-    return compare_pairs(pairs, threshold, paired=paired)
+    return compare_pairs(pairs, threshold, paired=paired, figures=figures)
 
 
 def compare_pairs(
-    pairs: Sequence[MetricPair], threshold: float, *, paired: bool = True, sequential: bool = False
+    pairs: Sequence[MetricPair],
+    threshold: float,
+    *,
+    paired: bool = True,
+    sequential: bool = False,
+    figures: Collection[str] = FIGURES,
 ) -> list[Change]:
-    """Test each pair of old and new samples, and return a `Change` for each.
+    """Test each pair of old and new samples, and return a `Change` for each. Only the metrics of
+    the kinds in `figures` count for the verdict; raises UsageError if there are none.
 
     Pass `sequential` if the caller repeats the test as rounds are added and stops at the first
     verdict. Ruling out a regression then requires a higher confidence level.
     """
-    cross_checks = sum(pair.is_cross_check for pair in pairs)
+    chosen = [pair for pair in pairs if figure_of(pair.new.key) in figures]
+    if not chosen:
+        raise UsageError(f"Nothing of {', '.join(figures)} was measured: give another --judge.")
+    cross_checks = sum(pair.is_cross_check for pair in chosen)
     pass_level = SEQUENTIAL_ERROR_RATE if sequential else ERROR_RATE
     changes = []
     for pair in pairs:
         if pair.is_cross_check:
-            levels = CROSS_CHECK_ERROR_RATE / cross_checks, ERROR_RATE
+            levels = CROSS_CHECK_ERROR_RATE / max(1, cross_checks), ERROR_RATE
         else:
-            levels = ERROR_RATE / (len(pairs) - cross_checks), pass_level
-        changes.append(_change(pair, *levels, threshold, paired))
+            levels = ERROR_RATE / max(1, len(chosen) - cross_checks), pass_level
+        change = _change(pair, *levels, threshold, paired)
+        if figure_of(pair.new.key) not in figures:
+            change = change._replace(judged=False, is_ignored=change.judged)
+        changes.append(change)
     return changes
 
 
@@ -243,34 +323,48 @@ def _change(
     pair: MetricPair, alarm_level: float, pass_level: float, threshold: float, paired: bool
 ) -> Change:
     old, new = pair.old, pair.new
-    before, after = fmean(_trimmed(old.samples)), fmean(_trimmed(new.samples))
-    difference, groups = after - before, [old.samples, new.samples]
-    if paired:
-        # A slow round has a larger difference too, so each is scaled to the usual round.
-        groups = [[(b - a) * (before / a if a else 1) for a, b in zip(*groups, strict=True)]]
-        difference = fmean(_trimmed(groups[0]))
-    sign = -1 if new.better == "higher" else 1
+    before, sign = fmean(_trimmed(old.samples)), -1 if new.better == "higher" else 1
+    difference, bounds = _difference(pair, paired, alarm_level)
     loss, allowed = sign * difference, threshold * max(abs(before), pair.scale_min)
-    verdict, noise, loss_max, judged = "unknown", None, None, not pair.is_cross_check
-    if min(map(len, groups)) > 1:
-        noise, margin = _noise(groups, alarm_level), _noise(groups, 2 * pass_level)  # one side
-        loss_max = loss + margin
-        if abs(loss) > max(noise, allowed):
+    verdict, loss_max, judged = "unknown", None, not pair.is_cross_check
+    if bounds:
+        one_sided = _difference(pair, paired, 2 * pass_level)[1]
+        loss_min, loss_max = sorted(sign * bound for bound in one_sided)
+        if abs(loss) > allowed and min(bounds) * max(bounds) > 0:
             verdict = "worse" if loss > 0 else "better"
         elif loss_max <= allowed:
             verdict = "same"
-        judged = judged or verdict == "worse" or loss - margin > allowed
+        judged = judged or verdict == "worse" or loss_min > allowed
     doubt = ""
     if verdict in ("same", "better") and (doubt := _doubt_of_pass(pair, sign, threshold)):
         verdict = "unknown"
     if verdict in ("same", "unknown") and old.overall is not None and new.overall is not None:
-        before, after, difference = old.overall, new.overall, new.overall - old.overall
-    change, noise, loss_max = (
-        value / abs(before) if before and value is not None else None
-        for value in (difference, noise, loss_max)
-    )
-    figures = before, after, change, noise
-    return Change(pair.case, new.key, new.label, *figures, verdict, loss_max, judged, doubt)
+        before, shift = old.overall, new.overall - old.overall - difference
+        difference, bounds = difference + shift, [bound + shift for bound in bounds]
+    figures = pair.case, new.key, new.label, before, before + difference
+    change = Change(*figures, None, None, verdict, None, judged, doubt)
+    if not (scale := abs(before)):
+        return change
+    if loss_max is not None:
+        low, high = (bound / scale for bound in bounds)
+        noise = (high - low) / 2
+        change = change._replace(noise=noise, loss_max=loss_max / scale, bounds=(low, high))
+    return change._replace(change=difference / scale)
+
+
+def _difference(pair: MetricPair, paired: bool, level: float) -> tuple[float, list[float]]:
+    """Return the new figure minus the old one, and the two bounds of that difference, beyond which
+    chance puts it with the probability `level`. A single round gives no bounds."""
+    groups = [pair.old.samples, pair.new.samples]
+    before, after = (fmean(_trimmed(samples)) for samples in groups)
+    sides = (-1, 1) if min(map(len, groups)) > 1 else ()
+    if not paired:
+        return after - before, [after - before + side * _noise(groups, level) for side in sides]
+    logs = [math.log(max(b, TINY) / max(a, TINY)) for a, b in zip(*groups, strict=True)]
+    mean, noise = fmean(_trimmed(logs)), _noise([logs], level) if sides else 0.0
+    ratios = (math.exp(min(mean + side * noise, -math.log(TINY))) for side in (0, *sides))
+    difference, *bounds = (max(before, TINY) * (ratio - 1) for ratio in ratios)
+    return difference, bounds
 
 
 def _doubt_of_pass(pair: MetricPair, sign: int, threshold: float) -> str:
@@ -311,6 +405,7 @@ def _noise(groups: list[list[float]], level: float) -> float:
     return t_critical(level, max(1, min(round(degrees), 1000))) * math.sqrt(total)
 
 
+@cache
 def t_critical(level: float, degrees: int) -> float:
     """Return the value that |Student's t| exceeds with the probability `level`.
 

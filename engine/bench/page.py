@@ -23,7 +23,7 @@ _CELL = '<td{} data-of="{}">{}</td>'
 def render_page(report: Report) -> bytes:
     """Return a report as a complete HTML page, encoded in UTF-8."""
     title = escape_text(report.title)
-    findings = "".join(f"<p>{_sentence(text)}</p>" for text in report.findings)
+    findings = "".join(f"<p>{_sentence(text)}</p>" for text in (*report.answer, *report.findings))
     warnings = "".join(f"<li>{_sentence(text)}</li>" for text in report.warnings)
     if warnings:
         warnings = f'<h2>Warnings</h2><ul class="card messages">{warnings}</ul>'

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import statistics
+from collections.abc import Sequence
 from typing import Any, Literal
 
 from engine.errors import UsageError
@@ -11,6 +13,33 @@ from engine.web.plots import Plot, format_number
 
 FORMAT = "engine bench 1"
 NO_FIGURE = "-"
+SINGLE_SAMPLE_NOISE = 0.1
+"""Relative noise that is assumed when a figure of a single round is rounded."""
+
+
+def format_figure(value: float, noise: float) -> str:
+    """Format a figure without the digits that its absolute `noise` makes meaningless. It keeps from
+    one to three significant digits."""
+    if not value or not noise:
+        return format_number(value)
+    first = math.floor(math.log10(abs(value)))
+    return _rounded(value, min(first, max(first - 2, _last_place(noise))))
+
+
+def format_percent(share: float, noise: float, sign: str = "") -> str:
+    """Format a fraction as a percentage, without the digits that `noise`, also a fraction, makes
+    meaningless. With the `sign` "+", a positive one has its sign too."""
+    return _rounded(100 * share, max(-1, _last_place(100 * noise or 0.1)), sign) + "%"
+
+
+def _last_place(noise: float) -> int:
+    """Return the power of ten of the last meaningful digit: that of the first digit of `noise`, or
+    of its second if the first is 1."""
+    return math.floor(math.log10(noise / 2))
+
+
+def _rounded(value: float, place: int, sign: str = "") -> str:
+    return f"{round(value, -place):{sign}z,.{max(0, -place)}f}"
 
 
 class Metric(Record):
@@ -30,6 +59,8 @@ class Metric(Record):
     too_few: bool = False
     """True if the figure is based on too few requests to be reliable. Tables then leave it out, and
     only the JSON has it."""
+    is_bound: bool = False
+    """True if the figure is only an upper bound, since the quantity is too small to measure."""
 
     @property
     def median(self) -> float:
@@ -42,20 +73,33 @@ class Metric(Record):
 
     @property
     def spread(self) -> float | None:
-        """Half the range of the samples relative to their median; None if that is undefined."""
-        if len(self.samples) < 2 or not self.median:
+        """Half the width of the median's 95 % confidence interval, relative to the median; None if
+        that is undefined. For up to eight samples, this interval is their whole range."""
+        count, ordered = len(self.samples), sorted(self.samples)
+        if count < 2 or not self.median:
             return None
-        return (max(self.samples) - min(self.samples)) / 2 / abs(self.median)
+        cut = max(0, int((count - 1) / 2 - 0.98 * math.sqrt(count)))
+        return (ordered[-1 - cut] - ordered[cut]) / 2 / abs(self.median)
+
+    @property
+    def noise(self) -> float:
+        """The absolute uncertainty of the figure, for rounding it."""
+        return abs(self.median) * (SINGLE_SAMPLE_NOISE if self.spread is None else self.spread)
+
+    def figure(self) -> str:
+        """Return `value` with the digits that its noise allows."""
+        return format_figure(self.value, self.noise)
 
     def text(self) -> str:
         """Return the metric as a table cell: the median and the spread, such as `412 ±3%`. If
         `overall` is set, return only that; if `too_few` is set, return a dash."""
         if self.too_few:
             return NO_FIGURE
-        if self.overall is not None:
-            return format_number(self.overall)
-        spread = f" ±{self.spread:.0%}" if self.spread is not None else ""
-        return f"{format_number(self.median)}{spread}"
+        if self.is_bound:
+            return f"<{math.ceil(self.value):,}"
+        if self.overall is not None or self.spread is None:
+            return self.figure()
+        return f"{self.figure()} ±{self.spread:.0%}"
 
 
 class Case(Record):
@@ -93,6 +137,8 @@ class Report(Record):
     """Further tables, such as a profile."""
     details: dict[str, Any] | None = None
     """Extra top-level fields that appear only in the JSON output."""
+    answer: Sequence[str] = ()
+    """The sentences that come before everything else: the main result, and then the verdict."""
 
 
 class Table(Record):
@@ -118,7 +164,7 @@ def numeric_columns(table: Table) -> list[bool]:
     """Return for each column of a table whether it contains numbers. The first column, which names
     the rows, never counts as numeric."""
     columns = list(zip(*table.rows, strict=True))[1:]
-    starts = [{cell.lstrip("+-±")[:1] for cell in column[1:]} - {""} for column in columns]
+    starts = [{cell.lstrip("+-±<")[:1] for cell in column[1:]} - {""} for column in columns]
     return [False, *(all(map(str.isdigit, column)) for column in starts)]
 
 
@@ -131,7 +177,7 @@ def to_json(report: Report) -> dict[str, Any]:
         "settings": report.settings,
         "machine": report.machine,
         "cases": [_case_json(case) for case in report.cases],
-        "findings": report.findings,
+        "findings": [*report.answer, *report.findings],
         "warnings": report.warnings,
         "plots": [
             {**plot._asdict(), "series": [series._asdict() for series in plot.series]}

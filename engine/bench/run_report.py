@@ -110,12 +110,10 @@ def add_comparison(
             f"Method: turns, because {rounds.obstacle}. They cannot see a change that is smaller "
             "than the variation of the machine's speed."
         )
-    summary = comparison.summary()
-    if comparison.verdict != "undecided":
-        summary = f"{comparison.verdict}: {summary}"
     details = details | {"method": method, "reason": rounds.obstacle, "rounds": rounds.finished}
     return report._replace(
-        findings=[summary, *report.findings, explanation],
+        answer=[*report.answer, comparison.summary()],
+        findings=[*report.findings, explanation],
         warnings=[*comparison.warnings, *report.warnings],
         tables=(*report.tables, table._replace(title=title)),
         details={**(report.details or {}), "comparison": details | comparison.to_json()},
@@ -125,9 +123,9 @@ def add_comparison(
 def add_difference(report: Report, difference: str) -> Report:
     """Return the report with a record of whether all runs had equal outputs. `difference` describes
     the first mismatch, or is "" if there was none."""
-    findings = [f"The outputs are not equal: {difference}."] if difference else []
+    answer = [f"The outputs are not equal: {difference}."] if difference else []
     return report._replace(
-        findings=[*findings, *report.findings],
+        answer=[*answer, *report.answer],
         details={**(report.details or {}), "outputs_equal": not difference},
     )
 

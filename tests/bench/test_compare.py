@@ -61,8 +61,8 @@ def test_only_a_change_beyond_noise_and_threshold_counts(compare, after, flags, 
 
 def test_table_shows_change_and_noise(compare):
     _, out, err = compare(report([100, 101, 99], size=1), report([70, 71, 69], size=2))
-    assert out.splitlines()[1].split()[2:] == ["MB/s", "100", "70", "-30.0%", "±2.9%", "worse"]
-    assert out.endswith("1 worse, 0 better, 1 no worse than the threshold.\n")
+    assert out.splitlines()[1].split()[2:] == ["MB/s", "100", "70", "-30%", "±3%", "worse"]
+    assert out.endswith("worse: MB/s (2 workers) by 30%.\n")
     assert err == "engine: warning: size differs: 1 in A, 2 in B.\n"
 
 
@@ -106,7 +106,7 @@ def test_verdict_that_other_load_explains_is_undecided(compare, speed, free_core
 
 def test_noise_that_could_hide_a_loss_is_named_with_advice(compare):
     code, out, _ = compare(report([100, 100, 100]), report([80, 100, 120]))
-    assert (code, "may be 33.7% worse" in out, "more --rounds" in out) == (5, True, True)
+    assert (code, "may be 34% worse" in out, "more --rounds" in out) == (5, True, True)
 
 
 @pytest.mark.parametrize("paired", [False, True])
