@@ -22,6 +22,7 @@ from pathlib import Path
 
 import psutil
 
+from engine.closeable import Closeable
 from engine.errors import EngineError
 from engine.record import Record
 from engine.runtime.system import (
@@ -51,11 +52,10 @@ class Measurement(Record):
     """The measured cost of one run of a command. Times are in seconds, and sizes in bytes."""
 
     wall: float
-    """Time from before the command's start to after its exit."""
-    user: float
-    system: float
-    """CPU time in the kernel. Like `user`, it covers all processes of the command, orphans
-    included."""
+    """Time from before the command's start to after its exit. Like `cpu`, it leaves out the start
+    of a shell."""
+    cpu: float
+    """CPU time of all processes of the command, orphans included."""
     largest: int
     """Peak RSS of the largest process: exact, from the kernel."""
     tree: int
@@ -78,10 +78,9 @@ class Measurement(Record):
     command, so the command's own peak RSS, `largest`, is never reported as smaller."""
     lingered: float = 0.0
     """Seconds for which processes that the command had started kept running after its exit."""
-
-    @property
-    def cpu(self) -> float:
-        return self.user + self.system
+    queued: float = 0.0
+    """Part of `wall` in which the command's first thread waited for a core, or the launcher did
+    before it noticed the exit; 0 on macOS."""
 
 
 class ProcessSample(Record):
@@ -141,6 +140,40 @@ class Launch(Record):
     folder: Path
     environment: Mapping[str, str]
     watches: Sequence[Watch] = ()
+    cwd: Path | None = None
+    is_shell: bool = False
+    """Whether the command is a shell, with its script as the last argument."""
+
+
+class Launchers(Closeable):
+    """The helper processes that run and measure commands. They are reused, since starting one takes
+    longer than many commands do."""
+
+    def __init__(self) -> None:
+        self._processes: dict[int | None, subprocess.Popen[bytes]] = {}
+
+    def get(self, seat: int | None) -> subprocess.Popen[bytes]:
+        """Return the launcher for commands that run alone (None), or for one seat of a duet.
+
+        It is outside this process's group, so that it survives a kill of the group and can still
+        end its command. In a duet it has its own session, since Linux may divide a core's time by
+        session.
+        """
+        if seat not in self._processes:
+            self._processes[seat] = subprocess.Popen(
+                [sys.executable, "-I", "-S", str(LAUNCHER)],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                process_group=0 if seat is None else None,
+                start_new_session=seat is not None,
+            )
+        return self._processes[seat]
+
+    def close(self) -> None:
+        """End the launchers, and the commands that they still run."""
+        with suppress(BrokenPipeError), ExitStack() as stack:
+            while self._processes:
+                stack.enter_context(self._processes.popitem()[1]).terminate()
 
 
 def measure(
@@ -155,15 +188,19 @@ def measure(
     return measure_alone(Launch(command, folder, environment, [watch] if watch else []), timeout)
 
 
-def measure_alone(launch: Launch, timeout: float = 0.0) -> Measurement:
+def measure_alone(
+    launch: Launch, timeout: float = 0.0, launchers: Launchers | None = None
+) -> Measurement:
     """Run and measure one command, which may use all cores. A `timeout` of 0 means no limit."""
-    return _measure([launch], None, timeout)[0]
+    return _measure([launch], None, timeout, launchers)[0]
 
 
-def measure_duet(launches: Sequence[Launch], turn: int, timeout: float = 0.0) -> list[Measurement]:
+def measure_duet(
+    launches: Sequence[Launch], turn: int, timeout: float = 0.0, launchers: Launchers | None = None
+) -> list[Measurement]:
     """Run and measure several commands at the same time on one core. `turn`, the number of the
     round, selects the core and the order in which they start."""
-    return rotated(_measure(rotated(launches, turn), duet_core(turn), timeout), -turn)
+    return rotated(_measure(rotated(launches, turn), duet_core(turn), timeout, launchers), -turn)
 
 
 def duet_core(turn: int) -> int:
@@ -172,41 +209,46 @@ def duet_core(turn: int) -> int:
     return rotated(sorted(allowed_cores()), os.getpid() + turn)[0]
 
 
-def _measure(launches: Sequence[Launch], core: int | None, timeout: float) -> list[Measurement]:
+def _measure(
+    launches: Sequence[Launch], core: int | None, timeout: float, launchers: Launchers | None
+) -> list[Measurement]:
+    if launchers is None:
+        with Launchers() as own:
+            return _measure(launches, core, timeout, own)
     before, begin = _foreign_seconds(), time.monotonic()
-    with ExitStack() as stack:
-        launchers = []
-        try:
-            for launch in launches:
-                launchers.append(stack.enter_context(_start(launch, core, timeout)))
-            texts = _watch_until_done(launches, launchers)
-        except BaseException:
-            for launcher in launchers:
-                launcher.terminate()
-            for launcher in launchers:
-                launcher.wait()
-            raise
-    foreign = max(0.0, _foreign_seconds() - before) / (time.monotonic() - begin)
-    return [_measurement(*pair, foreign) for pair in zip(launches, texts, strict=True)]
+    try:
+        used = [launchers.get(None if core is None else seat) for seat in range(len(launches))]
+        for launch, launcher in zip(launches, used, strict=True):
+            _request(launcher, launch, core, timeout)
+        texts = _watch_until_done(launches, used)
+    except BaseException:
+        launchers.close()
+        raise
+    costs = list(map(_measurement, launches, texts))
+    foreign = _foreign_seconds() - before - sum(cost.cpu for cost in costs)
+    cores = max(0.0, foreign) / (time.monotonic() - begin)
+    return [one._replace(foreign=cores) if one.wall >= FOREIGN_WALL_MIN else one for one in costs]
 
 
-def _start(launch: Launch, core: int | None, timeout: float) -> subprocess.Popen[bytes]:
-    """Start the launcher, the helper process that runs and measures one command.
-
-    The launcher is outside this process's group, so that it survives a kill of the group and can
-    still end its command. If it shares a core with other launchers, it gets its own session, since
-    Linux may divide a core's time by session.
-    """
-    settings = [str(timeout), "" if core is None else str(core)]
-    streams = [str(launch.folder / "stdout"), str(launch.folder / "stderr")]
-    return subprocess.Popen(
-        [sys.executable, "-I", "-S", str(LAUNCHER), *settings, *streams, *launch.command],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        env=launch.environment,
-        process_group=0 if core is None else None,
-        start_new_session=core is not None,
-    )
+def _request(
+    launcher: subprocess.Popen[bytes], launch: Launch, core: int | None, timeout: float
+) -> None:
+    """Ask a launcher to run a command. A shell stops itself before its script, so that the launcher
+    can start the clocks there."""
+    *command, last = launch.command
+    request = {
+        "command": [*command, f"kill -s STOP $$; {last}" if launch.is_shell else last],
+        "stops_itself": launch.is_shell,
+        "environment": dict(launch.environment),
+        "cwd": str(launch.cwd or Path.cwd()),
+        "cores": [] if core is None else [core],
+        "timeout": timeout,
+        **{name: str(launch.folder.absolute() / name) for name in ("stdout", "stderr")},
+    }
+    assert launcher.stdin is not None
+    with suppress(BrokenPipeError):  # the launcher has ended, and gives no measurement
+        launcher.stdin.write(json.dumps(request).encode() + b"\n")
+        launcher.stdin.flush()
 
 
 def _watch_until_done(
@@ -230,10 +272,10 @@ def _watch_until_done(
             due = {key: at for key, at in due.items() if key[0] != running[fd]}
         if not ready:
             due[index, watch] = (watch(processes[index]) or 0.0) + time.monotonic()
-    return [pipe.read() for pipe in pipes]
+    return [pipe.readline() for pipe in pipes]
 
 
-def _measurement(launch: Launch, text: bytes, foreign: float) -> Measurement:
+def _measurement(launch: Launch, text: bytes) -> Measurement:
     if not text:
         program = launch.command[0]
         raise EngineError(f"{program} could not be started and measured: see the lines above.")
@@ -241,19 +283,17 @@ def _measurement(launch: Launch, text: bytes, foreign: float) -> Measurement:
     samplers = [watch for watch in launch.watches if isinstance(watch, TreeSampler)]
     executed_at = cost.pop("executed_at")  # until then, the command has the launcher's memory
     samples = [sample for one in samplers for sample in one.samples if sample.at >= executed_at]
-    return Measurement(
-        **cost,
-        tree=max((sample.resident for sample in samples), default=0),
-        foreign=foreign if cost["wall"] >= FOREIGN_WALL_MIN else None,
-    )
+    return Measurement(**cost, tree=max((one.resident for one in samples), default=0), foreign=None)
 
 
 def _foreign_seconds() -> float:
-    """Return the CPU seconds that the whole machine has used, minus those of this process and its
-    finished children."""
-    times = psutil.cpu_times()
-    busy = sum(times) - times.idle - getattr(times, "iowait", 0.0)
-    return float(busy - sum(os.times()[:4]))
+    """Return the seconds for which the usable cores have been busy, minus the CPU time of this
+    process. The time of guests is part of `user` and `nice`."""
+    times, allowed = psutil.cpu_times(percpu=True), allowed_cores()
+    times = [one for core, one in enumerate(times) if core in allowed] or times
+    left_out = ("idle", "iowait", "guest", "guest_nice")
+    busy = sum(sum(one) - sum(getattr(one, name, 0.0) for name in left_out) for one in times)
+    return float(busy - time.process_time())
 
 
 def rotated[T](items: Sequence[T], turn: int) -> list[T]:

@@ -20,7 +20,7 @@ from engine.bench.stopwatch import Measurement, ProcessSample, TreeSample
 
 
 def cost(wall, cpu):
-    return Measurement(wall, cpu, 0, 10**8, 0, None, 0, False, 0)
+    return Measurement(wall, cpu, 10**8, 0, None, 0, False, 0)
 
 
 def intervals(*stretches):

@@ -79,7 +79,7 @@ def bench():
 def row(bench, name, *walls, memory=50e6, size=GIGABYTE, answer="equal"):
     kinds = {"engine": "engine", "limit": "limit", "python": "floor"}
     kind = kinds.get(name.split()[0].rstrip(":"), "peer")
-    turns = [Measurement(wall, 1, 0, memory, 0, 0, 0, False, 0) for wall in walls]
+    turns = [Measurement(wall, 1, memory, 0, 0, 0, False, 0) for wall in walls]
     return bench.rounds.Result(name, kind, 2, size, turns[0], tuple(turns), answer)
 
 
