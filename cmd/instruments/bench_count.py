@@ -1,4 +1,4 @@
-"""`engine bench count`: measures `engine count` with 1 to N workers, and finds its bottleneck."""
+"""`engine bench count`: measures `engine count` as a user runs it, and finds its bottleneck."""
 
 from __future__ import annotations
 
@@ -12,13 +12,14 @@ from engine_cmd.flags import Parser
 from engine_cmd.instruments import bench_jobs
 
 if TYPE_CHECKING:
-    from engine.bench.job_runs import JobProgram
+    from engine.bench.job_runs import JobProgram, Row
 
 DESCRIPTION = """\
-Run `engine count` with 1 to N workers, in interleaved rounds after a warm-up, and find its
-bottleneck. The tables of all runs are compared with each other, then deleted. Without INPUT it
-reads a generated text, or copies of --books. Each figure is the median of the rounds, ± half their
-range. To compare different flags or releases, use `engine bench run`.
+Run `engine count` as it runs by default, and find its bottleneck. To show the speed-up, it also
+runs with 1 to N workers, in interleaved rounds after a warm-up. The tables of all runs are compared
+with each other, then deleted. Without INPUT it reads a generated text, or copies of --books. Each
+figure is the median of the rounds, ± its uncertainty. To compare different flags or releases, use
+`engine bench run`.
 
 Exit codes: 0 all tables are equal, 1 they differ or the count failed."""
 EXAMPLES = """\
@@ -43,7 +44,7 @@ def add_arguments(parser: Parser) -> None:
 
 def run(flags: Namespace) -> int:
     from engine.bench.job_inputs import check_repeatable
-    from engine.bench.job_runs import CountProgram
+    from engine.bench.job_runs import CountProgram, PrintingCount
 
     given = [flag.partition("=")[::2] for flag in flags.job_flags]
     check_repeatable(value for name, value in given if name == "--against")
@@ -55,13 +56,14 @@ def run(flags: Namespace) -> int:
         )
     if flags.out:
         flags.job_flags.append(f"--out={flags.out}")
-    elif TABLE_FLAGS & values.keys():  # `engine count` would write the table to stdout
-        flags.job_flags.append(f"--out=table.{values.get('--format', 'csv')}")
 
-    def versions(row: bench_jobs.Row) -> list[JobProgram]:
-        others, table = list(row.flags), ""
-        if others and others[-1].startswith("--out="):
-            table = os.path.basename(others.pop().removeprefix("--out=").rstrip("/"))
-        return [CountProgram(row.name, [*others, "--", *row.inputs], row.workers, row.work, table)]
+    def versions(row: Row) -> list[JobProgram]:
+        if flags.out:
+            *others, out = row.flags
+            table = os.path.basename(out.removeprefix("--out=").rstrip("/"))
+            return [CountProgram(row._replace(flags=others), table)]
+        formats = dict(flag.partition("=")[::2] for flag in row.flags)
+        table = f"table.{formats.get('--format', 'csv')}" if TABLE_FLAGS & formats.keys() else ""
+        return [PrintingCount(row, table)]
 
     return bench_jobs.run(flags, "count", versions)

@@ -8,37 +8,28 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import UsageError
-from engine.mapreduce.units import plural
-from engine.record import Record
 from engine_cmd.flags import DASH_ADVICE, PATH_METAVARS, Parser, int_between
 from engine_cmd.instruments import bench_rounds
 from engine_cmd.instruments.bench_report import show_progress
 
 if TYPE_CHECKING:
     from engine.bench.growth import Parameter
-    from engine.bench.job_runs import JobProgram
+    from engine.bench.job_benchmark import Sweep
+    from engine.bench.job_runs import JobProgram, Row
     from engine.bench.results import Report
     from engine.storage.result_file import ResultFile
 
 WORKERS_MAX = 512
 
 
-class Row(Record):
-    """Settings for measuring a job with one number of workers and one value of `--parameter`. They
-    give one row of the benchmark's table."""
-
-    name: str
-    flags: list[str]
-    inputs: list[str]
-    workers: int
-    work: Path
-
-
 def add_arguments(parser: Parser, default_rounds: str) -> None:
     help_text = "files, folders, archives, globs or URLs"
     inputs = parser.add_argument("inputs", nargs="+", default=[], metavar="INPUT", help=help_text)
     inputs.required = False  # with nargs *, no flag could precede an INPUT
-    help_text = "measure with 1 to N workers (default: number of cores), or with a list such as 2,8"
+    help_text = (
+        "measure with 1 to N workers, or with a list such as 2,8 (default: without that flag, and "
+        "with 1 worker up to one for each core)"
+    )
     parser.option("--workers", "N", help_text, type=_worker_counts)
     help_text = f"number of runs for each number of workers (default: {default_rounds})"
     parser.option("--rounds", "N", help_text, type=int_between(1, 1000))
@@ -144,8 +135,9 @@ def run(flags: Namespace, kind: str, versions: Callable[[Row], list[JobProgram]]
     `versions` is called for each combination of a number of workers and a value of `--parameter`.
     It returns the programs to measure with these settings.
     """
-    from engine.bench.job_benchmark import JobBenchmark
+    from engine.bench.job_benchmark import JobBenchmark, with_default_run
     from engine.bench.job_inputs import check_repeatable, find_books, write_text
+    from engine.bench.job_runs import Row
     from engine.runtime.system import usable_cores
 
     advice = "name the other version with --against"
@@ -163,10 +155,11 @@ def run(flags: Namespace, kind: str, versions: Callable[[Row], list[JobProgram]]
             if size and not text.exists():
                 show_progress(f"writing {blank.settings['inputs'][0]}")
                 write_text(text, size, books)
-            job_flags, sweep = [parameter.fill(flag, value) for flag in flags.job_flags], []
-            for workers in counts:
-                name = parameter.label(value, plural(workers, "worker"))
-                sweep.append(versions(Row(name, job_flags, names or [str(text)], workers, work)))
+            job_flags = [parameter.fill(flag, value) for flag in flags.job_flags]
+            row = Row(parameter.label(value, ""), job_flags, names or [str(text)], None, work)
+            sweep: Sweep = [versions(row._replace(workers=workers)) for workers in counts]
+            if not flags.workers:
+                sweep = with_default_run(sweep, versions(row), show_progress)
             sweeps.append(sweep)
         benchmark = JobBenchmark(sweeps, parameter, method, threshold, work, show_progress)
         benchmark.run(flags.rounds, profile=flags.profile)

@@ -1,4 +1,4 @@
-"""`engine bench mr`: measures a job with 1 to N workers, and finds its bottleneck."""
+"""`engine bench mr`: measures a job as a user runs it, and finds its bottleneck."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from engine_cmd.instruments import bench_jobs, bench_rounds
 from engine_cmd.mr.flags import APP_HELP, job_arguments
 
 if TYPE_CHECKING:
-    from engine.bench.job_runs import JobProgram
+    from engine.bench.job_runs import Row
 
 DESCRIPTION = """\
-Run a job with 1 to N workers, in interleaved rounds after a warm-up, and find its bottleneck.
-Each run is a whole `engine mr run`. The outputs of all runs are compared with each other, then
-deleted. Without INPUT the job reads a generated text, or copies of --books. Each figure is the
-median of the rounds, ± half their range.
+Run a job as `engine mr run` would, and find its bottleneck. To show the speed-up, it also runs with
+1 to N workers, in interleaved rounds after a warm-up. The outputs of all runs are compared with
+each other, then deleted. Without INPUT the job reads a generated text, or copies of --books. Each
+figure is the median of the rounds, ± its uncertainty.
 
 Exit codes: 0 all outputs are equal, 1 they differ or the job failed. With --against, also 1 if the
 job is worse than that version, and 5 if the noise could hide a loss beyond the threshold."""
@@ -66,11 +66,8 @@ def run(flags: Namespace) -> int:
     for app in apps.values():
         _check_job(app)
 
-    def versions(row: bench_jobs.Row) -> list[JobProgram]:
-        return [
-            JobProgram(name, row.name, [*row.flags, "--", app, *row.inputs], row.workers, row.work)
-            for name, app in apps.items()
-        ]
+    def versions(row: Row) -> list[JobProgram]:
+        return [JobProgram(name, row, app) for name, app in apps.items()]
 
     return bench_jobs.run(flags, "mr", versions)
 

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 from engine.bench import job_diagnosis, run_report
-from engine.bench.compare import Comparison, MetricPair, compare_pairs
+from engine.bench.compare import Comparison, MetricPair, compare_pairs, lower_bound
 from engine.bench.critical_path import job_path
 from engine.bench.growth import Parameter, add_growth
 from engine.bench.job_limits import FunctionTime, divide_time
-from engine.bench.job_runs import JobProgram
+from engine.bench.job_runs import DEFAULT_WORKERS, JobProgram
 from engine.bench.machine import IN_MEMORY
 from engine.bench.results import Case, Metric, Report
 from engine.bench.rounds import RoundRunner, Run, find_difference
 from engine.bench.run_report import cost_metrics
 from engine.bench.schedule import play_rounds
-from engine.mapreduce.inputs.splits import SMALL_INPUT_BYTES
 from engine.mapreduce.units import format_bytes, plural
 from engine.web.plots import Plot, Series
 
@@ -29,15 +29,38 @@ Versions = Sequence[JobProgram]
 """The versions of a job that run with the same number of workers: first the baseline, if there is
 one, then the job under test."""
 Sweep = Sequence[Versions]
-"""The `Versions` of a job for each number of workers, from the fewest workers to the most."""
+"""The `Versions` of a job for each number of workers, from the fewest workers to the most. A run
+without `--workers` that differs from all of them comes first."""
+
+
+def with_default_run(sweep: Sweep, default: Versions, progress: Callable[[str], None]) -> Sweep:
+    """Return the sweep with `default`, the versions that run without `--workers`.
+
+    They run once to show their choice. If it is that of the last row, they replace this row and
+    take its name. With a single worker they never do, since they may run without ZeroMQ.
+    """
+    for version in default:
+        progress(name := f"first warm-up{version.label}")
+        version.find_workers(name)
+    most = sweep[-1][-1]
+    if most.workers == 1 or any(version.workers != most.workers for version in default):
+        return [default, *sweep]
+    for version in default:
+        version.name_row(most.setting)
+    return [*sweep[:-1], default]
+
+
+def _main_row(sweep: Sweep) -> Versions:
+    """Return the versions that run without `--workers`, or else those with the most workers."""
+    return sweep[0] if sweep[0][0].is_default else sweep[-1]
 
 
 class JobBenchmark:
     """Benchmark that measures a job with several numbers of workers, for each value of a parameter.
 
-    Duets, in which two versions share one core, use only the largest number of workers. Timers
-    inside the job ("probes") would slow the timed runs down, so the last configuration is run once
-    more to time its stages.
+    The *main row* is the run without `--workers`, or else that with the most workers. Only it runs
+    in duets, in which two versions share one core. Timers inside the job ("probes") would slow the
+    timed runs down, so the main row of the last value is run once more to time its stages.
     """
 
     def __init__(
@@ -51,11 +74,11 @@ class JobBenchmark:
     ) -> None:
         self._sweeps, self._parameter, self._threshold = sweeps, parameter, threshold
         self._groups = [versions for sweep in sweeps for versions in sweep]
-        self._last, self._progress = self._groups[-1][-1], progress
+        self._last, self._progress = _main_row(sweeps[-1])[-1], progress
         self._probed: Run | None = None
         self._profile: list[FunctionTime] | None = None
         self.rounds = RoundRunner(
-            self._groups, [sweep[-1] for sweep in sweeps], method, work, progress
+            self._groups, [_main_row(sweep) for sweep in sweeps], method, work, progress
         )
 
     def run(self, total: int | None, *, profile: bool) -> None:
@@ -76,22 +99,24 @@ class JobBenchmark:
         `blank` has only the title, settings, machine and the warnings from before the runs.
         `against` is the name of the baseline version, or None.
         """
-        cases = [[_case(one[-1], sweep[0][-1]) for one in sweep] for sweep in self._sweeps]
+        cases = [_cases([versions[-1] for versions in sweep]) for sweep in self._sweeps]
         sizes = [sweep[0][-1].turns[0].output.input_bytes for sweep in self._sweeps]
-        counts = [versions[0].workers for versions in self._sweeps[0]]
         shown_sizes = " to ".join(map(format_bytes, sorted({min(sizes), max(sizes)})))
+        programs = [versions[-1] for versions in self._sweeps[-1]]
         report = blank._replace(
             title=f"{blank.title}: {shown_sizes}",
             settings=blank.settings | {"bytes": sizes[-1]},
-            cases=[case for rows in cases for case in rows],
+            cases=[case for rows in cases for case in rows.values()],
             warnings=self._warnings(blank.machine),
-            plots=[_speed_up_plot(counts, cases[-1])],
+            plots=[_speed_up_plot(programs)],
+            answer=[_answer(self._last, programs)] if against is None else (),
         )
         report = self._add_diagnosis(report)
         subject = f"a run with {self._last.case}"
         report.plots.extend(run_report.process_plots(self._last.turns[-1], subject))
-        names = [plural(count, "worker") for count in counts]
-        curves = dict(zip(names, zip(*cases, strict=True), strict=True))
+        # A curve that changed its workers between two values would not show how the job grows.
+        names = [name for name in cases[0] if all(name in rows for rows in cases)]
+        curves = {name: [rows[name] for rows in cases] for name in names}
         report = add_growth(report, self._parameter, sizes, curves)
         if not (difference := self._difference()):
             self._note_equal_outputs(report.findings)
@@ -140,7 +165,7 @@ class JobBenchmark:
                     return (
                         f"{difference}; `engine mr chaos` names the first key and the likely cause"
                     )
-            if difference := find_difference([version.runs[0] for version in sweep[-1]]):
+            if difference := find_difference([version.runs[0] for version in _main_row(sweep)]):
                 return difference
         return ""
 
@@ -148,6 +173,8 @@ class JobBenchmark:
 
     def _note_equal_outputs(self, findings: list[str]) -> None:
         runs = [run for versions in self._groups for one in versions for run in one.runs]
+        if len(runs) == 1:
+            return
         if any(run.output.has_result for run in runs):
             scope = f" for each {self._parameter.name}" if self._parameter.name else ""
             findings.append(f"The outputs and counters of all {len(runs)} runs are equal{scope}.")
@@ -168,22 +195,27 @@ class JobBenchmark:
         if self._probed is None:
             return report._replace(details=details)
         cost, output, workers = self._probed.measurement, self._probed.output, self._last.workers
-        report.plots.append(job_diagnosis.tasks_plot(cost, output.tasks, workers))
+        setting = self._last.setting
+        report.plots.append(job_diagnosis.tasks_plot(cost, output.tasks, setting))
         if output.fallback:
             text = f"The job ran in one process, {output.fallback} Only its totals were measured."
             return report._replace(findings=[text], details=details)
         parts = divide_time(cost, output.tasks, self._probed.samples)
         limit = max(parts, key=lambda part: parts[part].share)
         details |= {"limit": limit, "parts": {name: one._asdict() for name, one in parts.items()}}
-        tables = [job_diagnosis.parts_table(parts, workers)]
+        tables = [job_diagnosis.parts_table(parts, setting)]
         is_kernel = bool(output.summary["notes"].get("kernel"))
         findings = job_diagnosis.limit_findings(
-            limit, parts[limit], workers, is_kernel=is_kernel, has_profile=self._profile is not None
+            parts, workers, setting, is_kernel=is_kernel, has_profile=self._profile is not None
         )
         if workers > 1:
             share = details["serial_share"] = job_diagnosis.serial_share(cost, output.tasks)
             findings.append(run_report.serial_finding("the job", share, workers))
-        findings += _worker_findings(workers, output.summary)
+            if (splits := output.summary["notes"].get("splits", workers)) < workers:
+                findings.append(
+                    f"The input has only {plural(splits, 'split')}, so not all of the {workers} "
+                    "workers can map: give more or larger files."
+                )
         if self._profile:
             tables.append(job_diagnosis.profile_table(self._profile))
         elif self._profile is not None:
@@ -210,19 +242,27 @@ class JobBenchmark:
         return warnings
 
 
-def _worker_findings(workers: int, summary: dict[str, Any]) -> list[str]:
-    findings = []
-    if (splits := summary["notes"].get("splits", workers)) < workers:
-        findings.append(
-            f"The input has only {plural(splits, 'split')}, so not all of the {workers} workers "
-            "can map: give more or larger files."
-        )
-    if summary["bytes"] < SMALL_INPUT_BYTES:
-        findings.append(
-            "Every run started its workers; without --workers, engine may use one process for an "
-            "input this small."
-        )
-    return findings
+def _answer(main: JobProgram, programs: Sequence[JobProgram]) -> str:
+    """Return the sentence with the time of the `main` row, and with a speed-up if the rounds show
+    one: its own over the fewest workers, or else that of the fastest row over it."""
+    workers = plural(_used_workers(main), "worker")
+    subject = "Without --workers, a run" if main.is_default else "A run"
+    text = (
+        f"{subject} takes {_seconds(main).figure()} s ({_speed(main).figure()} MB/s) with "
+        f"{main.prefix}{workers}"
+    )
+    fewest, fastest = _fewest(programs), min(programs, key=lambda one: _seconds(one).median)
+    if _is_faster(speed_up := _speed_up(main, fewest)):
+        return f"{text}, and is {speed_up.figure()} times as fast as with {fewest.setting}."
+    if _is_faster(speed_up := _speed_up(fastest, main)):
+        return f"{text}; with --workers {fastest.workers} it is {speed_up.figure()} times as fast."
+    return f"{text}."
+
+
+def _is_faster(speed_up: Metric) -> bool:
+    """Return whether a speed-up is beyond the noise, and still shows after rounding."""
+    gains = [math.log(sample) for sample in speed_up.samples]
+    return len(gains) > 1 and lower_bound(gains) > 0 and float(speed_up.figure()) > 1
 
 
 # --- metrics -------------------------------------------------------------------------------------
@@ -244,21 +284,36 @@ def _path(program: JobProgram) -> Metric:
     return run_report.path_metric(seconds)
 
 
-def _case(program: JobProgram, fewest: JobProgram) -> Case:
-    """Return the table row for one number of workers. Its speed-up is computed round by round,
-    relative to `fewest`, the same job with the fewest workers."""
-    rounds = zip(_seconds(fewest).samples, _seconds(program).samples, strict=True)
-    speed_ups = [base / own for base, own in rounds]
-    efficiencies = [100 * one * fewest.workers / program.workers for one in speed_ups]
-    metrics = [
-        _seconds(program),
-        _speed(program),
-        Metric("speed_up", "speed-up", speed_ups),
-        Metric("efficiency", "efficiency %", efficiencies),
-        *cost_metrics(program.turns),
-    ]
-    workers = program.turns[0].output.summary["workers"]
-    return Case(program.case, metrics, details={"workers": workers})
+def _used_workers(program: JobProgram) -> int:
+    return 1 if program.turns[0].output.fallback else program.workers
+
+
+def _fewest(programs: Sequence[JobProgram]) -> JobProgram:
+    return min(programs, key=lambda program: program.workers)
+
+
+def _speed_up(program: JobProgram, base: JobProgram) -> Metric:
+    """Return the speed-up of a job over `base`, computed round by round."""
+    rounds = zip(_seconds(base).samples, _seconds(program).samples, strict=True)
+    return Metric("speed_up", "speed-up", [other / own for other, own in rounds])
+
+
+def _cases(programs: Sequence[JobProgram]) -> dict[str, Case]:
+    """Return the table's row for each number of workers, by its `JobProgram.setting`."""
+    cases, fewest = {}, _fewest(programs)
+    for program in programs:
+        speed_up = _speed_up(program, fewest)
+        efficiencies = [100 * one * fewest.workers / program.workers for one in speed_up.samples]
+        metrics = [
+            _seconds(program),
+            _speed(program),
+            speed_up,
+            Metric("efficiency", "efficiency %", efficiencies),
+            *cost_metrics(program.turns),
+        ]
+        details = {"workers": _used_workers(program), "default": program.is_default}
+        cases[program.setting] = Case(program.case, metrics, details=details)
+    return cases
 
 
 def _pairs(old: JobProgram, new: JobProgram, has_duets: bool) -> list[MetricPair]:
@@ -267,11 +322,10 @@ def _pairs(old: JobProgram, new: JobProgram, has_duets: bool) -> list[MetricPair
     `has_duets` is true if versions are also measured at the same time on one core. The noisier
     metrics from separate runs then affect the verdict only if they show a regression.
     """
-    old_cpu, _, old_largest = cost_metrics(old.duets or old.turns)
-    new_cpu, _, new_largest = cost_metrics(new.duets or new.turns)
+    old_largest, new_largest = (cost_metrics(one.duets or one.turns)[2] for one in (old, new))
     speed = MetricPair(new.case, _speed(old), _speed(new), is_cross_check=has_duets)
     costs = [
-        run_report.cpu_pair(new.case, old_cpu, new_cpu, _seconds(old)),
+        run_report.cpu_pair(new.case, old, new),
         MetricPair(new.case, old_largest, new_largest),
     ]
     if new.duets:
@@ -279,8 +333,9 @@ def _pairs(old: JobProgram, new: JobProgram, has_duets: bool) -> list[MetricPair
     return [speed, *(pair._replace(is_cross_check=has_duets) for pair in costs)]
 
 
-def _speed_up_plot(counts: list[int], cases: list[Case]) -> Plot:
-    speed_ups = [metric.median for case in cases if (metric := case.metric("speed_up"))]
-    measured = Series("measured", list(zip(counts, speed_ups, strict=True)))
-    ideal = Series("ideal", [(workers, workers / counts[0]) for workers in counts], ideal=True)
+def _speed_up_plot(programs: Sequence[JobProgram]) -> Plot:
+    fewest, rows = _fewest(programs), [one for one in programs if one.setting != DEFAULT_WORKERS]
+    measured = Series("measured", [(one.workers, _speed_up(one, fewest).median) for one in rows])
+    points = [(one.workers, one.workers / fewest.workers) for one in rows]
+    ideal = Series("ideal", list(points), ideal=True)
     return Plot("Speed-up", "workers", "speed-up", [measured, ideal])

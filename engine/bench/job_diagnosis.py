@@ -16,10 +16,9 @@ from engine.bench.job_limits import (
     PartTime,
     TaskTime,
 )
-from engine.bench.results import Table
+from engine.bench.results import SINGLE_SAMPLE_NOISE, Table, format_figure
 from engine.bench.stopwatch import Measurement
 from engine.mapreduce.execution.executor import MAP, READING, REDUCE, SHUFFLE, STAGES
-from engine.mapreduce.units import plural
 from engine.record import Record
 from engine.web.plots import Plot, Series, format_number
 
@@ -27,7 +26,10 @@ PROFILE_ROWS = 10
 TIMELINE_POINTS = 150
 UNEVEN_SHARE = 0.7
 """If on average fewer than this share of the workers are busy during the slowest stage of a job,
-the report says that the work is unevenly distributed."""
+the report says so."""
+LEAD_MIN = 1.3
+"""Factor by which a stage must take longer than another to rank above it. The shares come from a
+single run, and vary from run to run."""
 
 
 class PartText(Record):
@@ -57,31 +59,32 @@ PART_TEXTS = {
     READING: PartText(
         "reading",
         "fetching, unpacking and parsing inputs",
-        "Local files, or formats that are cheaper to unpack and parse, shorten it.",
+        "Local files, or formats that are cheaper to unpack and parse, may shorten it.",
     ),
     MAP: PartText(
         "the job's own map",
         "the job's map and combine",
         "",
-        "It is a compiled kernel, which finds and counts the words; more cores shorten it.",
+        "It is a compiled kernel; more cores may shorten it.",
     ),
     SHUFFLE: PartText(
         "shuffle",
         "grouping, sorting, writing and merging the pairs",
-        "Fewer or smaller pairs, or more --memory, shorten it; so may a `combine` in a job of your "
-        "own.",
-        "It is a compiled kernel; more cores shorten it, and more --memory if the keys do not fit.",
+        "Fewer or smaller pairs, more --memory, or a `combine` in a job of your own may shorten "
+        "it.",
+        "It is a compiled kernel; more cores may shorten it, or more --memory if the keys do not "
+        "fit.",
     ),
     REDUCE: PartText(
         "reduce",
         "the job's reduce, and the format of the output",
         "It includes formatting and compressing the output.",
-        "It merges the workers' results and writes them; more cores and --reducers shorten it.",
+        "It merges the workers' results and writes them; more cores and --reducers may shorten it.",
     ),
     TABLE: PartText(
         "the table",
         "sorting, formatting and writing the table",
-        "Fewer rows (--top, --min-count), or a cheaper format or compression, shorten it.",
+        "Fewer rows (--top, --min-count), or a cheaper format or compression, may shorten it.",
     ),
     DISK: PartText(
         "the disk",
@@ -96,15 +99,16 @@ TASK_NAMES = {MAP: "map", READING: "map", SHUFFLE: "commit"}
 own name."""
 
 
-def parts_table(parts: Mapping[str, PartTime], workers: int) -> Table:
+def parts_table(parts: Mapping[str, PartTime], setting: str) -> Table:
     """Return the table that shows each stage's share of a run's time. The stage that writes the
-    result table gets a row only if it took time, as in `engine count`."""
+    result table gets a row only if it took time, as in `engine count`. `setting` names the run's
+    workers, such as "2 workers"."""
     rows = [["", "share", "busy workers", ""]]
     for name, part in parts.items():
         if name != TABLE or part.share:
             busy = f"{part.workers:.1f}" if part.share >= 0.005 and name in PARALLEL_PARTS else ""
             rows.append([name, f"{part.share:.0%}", busy, PART_TEXTS[name].content])
-    return Table(f"Time of a run with {plural(workers, 'worker')}", rows)
+    return Table(f"Time of one run with {setting}", rows)
 
 
 def profile_table(functions: Sequence[FunctionTime]) -> Table:
@@ -112,35 +116,41 @@ def profile_table(functions: Sequence[FunctionTime]) -> Table:
     first."""
     rows = [["", "own s", "with callees s", "calls and yields", ""]]
     for one in functions[:PROFILE_ROWS]:
-        figures = (f"{one.own_seconds:.3f}", f"{one.total_seconds:.3f}", format_number(one.calls))
-        rows.append([one.name, *figures, f"{os.path.basename(one.file)}:{one.line}"])
+        times = (
+            format_figure(seconds, SINGLE_SAMPLE_NOISE * seconds)
+            for seconds in (round(one.own_seconds, 3), round(one.total_seconds, 3))
+        )
+        place = f"{os.path.basename(one.file)}:{one.line}"
+        rows.append([one.name, *times, format_number(one.calls), place])
     return Table("The job's hottest functions; own time includes libraries", rows)
 
 
 def limit_findings(
-    limit: str, part: PartTime, workers: int, *, is_kernel: bool, has_profile: bool
+    parts: Mapping[str, PartTime], workers: int, setting: str, *, is_kernel: bool, has_profile: bool
 ) -> list[str]:
-    """Return the report's sentences about the job's bottleneck, the stage `limit`: its share of the
-    time, and advice on shortening it."""
-    text = PART_TEXTS[limit]
-    name = limit if is_kernel and limit == MAP else text.name
-    sentences = [
-        f"The limit is {name}: {part.share:.0%} of the time with {plural(workers, 'worker')}.",
-        text.kernel_advice if is_kernel and text.kernel_advice else text.advice,
-    ]
-    if limit in (START, MAP, REDUCE) and not is_kernel and not has_profile:
+    """Return the report's sentences about the job's bottleneck: its share of the time, and advice
+    on shortening it. Stages that one run cannot rank are named together, without advice."""
+    ranked = sorted(parts, key=lambda name: -parts[name].share)
+    limits = [name for name in ranked if LEAD_MIN * parts[name].share > parts[ranked[0]].share]
+    names = [name if is_kernel and name == MAP else PART_TEXTS[name].name for name in limits]
+    shares = " and ".join(f"{parts[name].share:.0%}" for name in limits)
+    sentences = [f"The limit is {' or '.join(names)}: {shares} of one run with {setting}."]
+    limit, text, busy = limits[0], PART_TEXTS[limits[0]], parts[limits[0]].workers
+    if len(limits) == 1:
+        sentences.append(text.kernel_advice if is_kernel and text.kernel_advice else text.advice)
+    if {START, MAP, REDUCE} & set(limits) and not is_kernel and not has_profile:
         sentences.append("--profile shows the job's hottest Python functions.")
     findings = [" ".join(filter(None, sentences))]
-    if limit in PARALLEL_PARTS and part.workers < UNEVEN_SHARE * workers:
-        cause = "one key or partition has" if limit == REDUCE else "few tasks have"
+    if limit in PARALLEL_PARTS and workers > 1 and busy < UNEVEN_SHARE * workers:
+        cause = "one key or partition has" if limit == REDUCE else "a few tasks have"
         findings.append(
-            f"Only {part.workers:.1f} of {workers} workers were busy meanwhile: "
-            f"{cause} most of this work."
+            f"On average, only {busy:.1f} of {workers} workers were busy with {names[0]}, perhaps "
+            f"because {cause} most of that work."
         )
     return findings
 
 
-def tasks_plot(measurement: Measurement, tasks: Sequence[TaskTime], workers: int) -> Plot:
+def tasks_plot(measurement: Measurement, tasks: Sequence[TaskTime], setting: str) -> Plot:
     """Return a plot of the number of running tasks over time, with a line for each kind of task."""
     step = measurement.wall / TIMELINE_POINTS
     lines: dict[str, list[float]] = {}
@@ -154,8 +164,7 @@ def tasks_plot(measurement: Measurement, tasks: Sequence[TaskTime], workers: int
         Series(name, [(round((n + 0.5) * step, 4), round(one, 3)) for n, one in enumerate(busy)])
         for name, busy in lines.items()
     ]
-    title = f"Tasks of a run with {plural(workers, 'worker')}"
-    return Plot(title, "seconds", "busy workers", series)
+    return Plot(f"Tasks of a run with {setting}", "seconds", "busy workers", series)
 
 
 def serial_share(measurement: Measurement, tasks: Sequence[TaskTime]) -> float:

@@ -7,8 +7,7 @@ import json
 import os
 import re
 import sys
-from collections.abc import Sequence
-from hashlib import sha256
+from hashlib import file_digest, sha256
 from pathlib import Path
 from typing import Any
 
@@ -27,28 +26,63 @@ from engine.mapreduce.execution import probes
 from engine.mapreduce.outputs.output_committer import listed_outputs, read_manifest
 from engine.mapreduce.request import PROBE_VARIABLE
 from engine.mapreduce.scheduling.failure_tracker import describe_exit
+from engine.mapreduce.units import plural
+from engine.record import Record
 
+DEFAULT_WORKERS = "default workers"
 _FALLBACK_NOTICE = rb"the job runs on one core, in this process, (since .*)"
+_TIMES_OF_A_COUNT = rb"(?m)^((?:count|against): .*?) in [\d.]+ s \(.*"
+_DEATHS_OF_A_COUNT = rb"(?m)^(?:count|against): .*?(\d+) workers? died"
+_SUMMARY_BYTES_MAX = 1 << 16
+
+
+class Row(Record):
+    """Settings for measuring a job with one number of workers and one value of `--parameter`. They
+    give one row of the benchmark's table."""
+
+    prefix: str
+    """Beginning of the row's name in a series, such as "size=8M, "; else ""."""
+    flags: list[str]
+    inputs: list[str]
+    workers: int | None
+    """Value of `--workers`, or None to leave the choice to the job."""
+    work: Path
+    """Folder outside which nothing is written."""
 
 
 class JobProgram(Program):
     """A job to benchmark, started with `engine mr run` as a user would start it.
 
-    `arguments` are the words after `mr run`, and `case` is the name of its row in the report.
-    `name` is "A" or "B" in a comparison, and otherwise "". Nothing is written outside `work`.
+    `name` is "A" or "B" in a comparison, and otherwise "".
     """
 
-    def __init__(
-        self, name: str, case: str, arguments: Sequence[str], workers: int, work: Path
-    ) -> None:
-        label = f" with {case} ({name})" if name else f" with {case}"
-        super().__init__(name, label, [word.rpartition("=")[2] for word in arguments])
-        self.case, self.workers, self._arguments, self._work = case, workers, arguments, work
+    def __init__(self, name: str, row: Row, app: str | None) -> None:
+        positionals = row.inputs if app is None else [app, *row.inputs]
+        super().__init__(name, "", [word.rpartition("=")[2] for word in row.flags + positionals])
+        # After `--`, the command imports its full parser, which takes as long as a small job.
+        if any(word.startswith("-") for word in positionals):
+            positionals = ["--", *positionals]
+        self._arguments, self.prefix, self._work = row.flags + positionals, row.prefix, row.work
+        self.is_default = row.workers is None
+        self.workers = row.workers or 0
+        """The number of workers. Without `--workers`, `find_workers` sets it."""
+        self.name_row(DEFAULT_WORKERS if self.is_default else plural(self.workers, "worker"))
         # Byte code is cached, as in any installation, but not beside the job's files.
         self._environment = dict(os.environ)
         if not os.environ.get("PYTHONPYCACHEPREFIX"):
-            self._environment["PYTHONPYCACHEPREFIX"] = str(work / "bytecode")
+            self._environment["PYTHONPYCACHEPREFIX"] = str(row.work / "bytecode")
         self._environment.pop("PYTHONDONTWRITEBYTECODE", None)
+
+    def name_row(self, setting: str) -> None:
+        """Name the job's row in the report after `setting`, such as "2 workers"."""
+        self.setting, self.case = setting, self.prefix + setting
+        self.label = f" with {self.case} ({self.name})" if self.name else f" with {self.case}"
+
+    def find_workers(self, name: str) -> None:
+        """Run the job once, and set `workers` to the number that it has chosen."""
+        with run_folder(self._work) as folder:
+            summary = _read_summary(name, folder, measure_alone(self._launch(folder, "")).code)
+        self.workers = max(summary["workers"], summary.get("against", summary)["workers"])
 
     def compile_probes(self) -> None:
         """Compile the module with the timers to byte code in advance, so that its compilation is
@@ -56,7 +90,7 @@ class JobProgram(Program):
         measure([sys.executable, "-Pc", f"import {probes.__name__}"], self._work, self._environment)
 
     def prepare(self, folder: Path, in_duet: bool) -> Launch:
-        return self._launch(folder, "tasks" if in_duet else "")
+        return self._launch(folder, "tasks" if in_duet else "", in_duet=in_duet)
 
     def read_output(self, name: str, folder: Path, measurement: Measurement) -> RunOutput:
         output = self._digest_output(folder, _read_summary(name, folder, measurement.code))
@@ -77,15 +111,18 @@ class JobProgram(Program):
             _read_summary(name, folder, measure_alone(self._launch(folder, "profile")).code)
             return read_profile(folder)
 
-    def _launch(self, folder: Path, probe: str) -> Launch:
-        own = [*self._verb(folder), f"--workers={self.workers}", "--json"]
+    def _launch(self, folder: Path, probe: str, *, in_duet: bool = False) -> Launch:
+        own = self._verb(folder)
+        # On the single core of a duet, the job would choose one worker.
+        if not self.is_default or (in_duet and self.workers > 1):
+            own.append(f"--workers={self.workers}")
         environment = self._environment | {PROBE_VARIABLE: f"{probe}:{folder}" if probe else ""}
         return Launch([*_engine_command(), *own, *self._arguments], folder, environment)
 
     def _verb(self, folder: Path) -> list[str]:
         """Return the first arguments of `engine` for one run: the verb, and the flags that direct
-        its output into `folder`."""
-        return ["mr", "run", f"--out={folder / 'out'}"]
+        its output into `folder` and ask for its summary."""
+        return ["mr", "run", f"--out={folder / 'out'}", "--json"]
 
     def _digest_output(self, folder: Path, summary: dict[str, Any]) -> RunOutput:
         manifest = read_manifest(str(folder / "out")) or {}
@@ -95,26 +132,57 @@ class JobProgram(Program):
 
 
 class CountProgram(JobProgram):
-    """An `engine count` command to benchmark. It writes its result to a file with the name `table`,
-    or prints it if `table` is ""."""
+    """An `engine count` command that writes its table to a file with the name `table`."""
 
-    def __init__(
-        self, case: str, arguments: Sequence[str], workers: int, work: Path, table: str
-    ) -> None:
-        super().__init__("", case, arguments, workers, work)
+    def __init__(self, row: Row, table: str) -> None:
+        super().__init__("", row, None)
         self._table = table
 
     def _verb(self, folder: Path) -> list[str]:
         if self._table:
-            return ["count", f"--out={folder / 'out' / self._table}"]
-        return ["count", f"--scratch={folder}"]
+            return ["count", f"--out={folder / 'out' / self._table}", "--json"]
+        return ["count", f"--scratch={folder}", "--json"]
 
     def _digest_output(self, folder: Path, summary: dict[str, Any]) -> RunOutput:
-        digests = {"the table": sha256(json.dumps(summary.pop("top")).encode()).hexdigest()}
-        if self._table:
-            digests[self._table] = digest_of(folder / "out" / self._table)
+        del summary["top"]
+        digests = {self._table: digest_of(folder / "out" / self._table)} if self._table else {}
         size = summary["bytes"] + summary.get("against", {}).get("bytes", 0)
         return RunOutput(size, digests, summary["rows"] > 0, summary)
+
+
+class PrintingCount(CountProgram):
+    """An `engine count` command that prints its table.
+
+    With `--json` it would print the rows in another way, which is much slower for a long table. So
+    only the warm-up has that flag, and its summary stands for the later runs. If flags choose the
+    table's format, the warm-up needs the name of a `table` to write to; otherwise that is "".
+    """
+
+    @property
+    def runs(self) -> list[Run]:
+        return self.turns
+
+    def read_output(self, name: str, folder: Path, measurement: Measurement) -> RunOutput:
+        if not self.warm_ups:
+            return super().read_output(name, folder, measurement)
+        if measurement.code:
+            raise _failure(name, folder, measurement.code)
+        with (folder / "stdout").open("rb") as file:
+            head = file.read(_SUMMARY_BYTES_MAX)
+            digest = sha256(re.sub(_TIMES_OF_A_COUNT, rb"\1", head))
+            digests = {"the table": file_digest(file, lambda: digest).hexdigest()}
+        deaths = re.findall(_DEATHS_OF_A_COUNT, head + (folder / "stderr").read_bytes())
+        output = self.warm_ups[0].output
+        summary = output.summary | {"deaths": sum(map(int, deaths))}
+        return output._replace(digests=digests, summary=summary, tasks=read_tasks(folder))
+
+    def _verb(self, folder: Path) -> list[str]:
+        return ["count", f"--scratch={folder}"] if self.warm_ups else super()._verb(folder)
+
+
+def _failure(name: str, folder: Path, code: int) -> JobFailed:
+    reason = last_lines(folder / "stderr") or "it printed no message"
+    return JobFailed(f"The {name} ended with {describe_exit(code)}: {reason}.")
 
 
 def _read_summary(name: str, folder: Path, code: int) -> dict[str, Any]:
@@ -123,8 +191,7 @@ def _read_summary(name: str, folder: Path, code: int) -> dict[str, Any]:
     try:
         summary: dict[str, Any] = json.loads((folder / "stdout").read_bytes())
     except ValueError:
-        reason = last_lines(folder / "stderr") or "it printed no message"
-        raise JobFailed(f"The {name} ended with {describe_exit(code)}: {reason}.") from None
+        raise _failure(name, folder, code) from None
     if summary["error"]:
         error = EngineError(summary["error"])
         error.exit_code = summary["exit_code"]

@@ -30,7 +30,7 @@ from engine.mapreduce.loading.job_loader import create_job
 from engine.mapreduce.manifest import describe_output
 from engine.mapreduce.outputs.output_committer import OutputDirectory, Part
 from engine.mapreduce.outputs.output_formats import OutputFormat
-from engine.mapreduce.request import ATTEMPT_OUTCOMES, Request, Summary, default_memory
+from engine.mapreduce.request import ATTEMPT_OUTCOMES, Request, Summary, default_memory, probed
 from engine.runtime.system import own_peak_memory
 from engine.storage.files import OpenFile, unlink_if_exists
 
@@ -61,9 +61,9 @@ def run_small_word_count(
     paths = [os.path.join(output.parts_path, f"part-{n}") for n in range(request.reducers)]
     try:
         table = WordTable(request.reducers, memory, rule=rule, fold_case=fold_case)
-        if not _count(table, inputs):
+        if not probed(_count, "scan")(table, inputs):
             return None
-        parts = _write_parts(table, paths, memory)
+        parts = probed(_write_parts, "reduce")(table, paths, memory)
         os.close(os.open(output.journal_path, _NEW_FILE, 0o600))
     except OSError, MemoryError, JobFailed, DamagedBlock:
         _remove(paths)

@@ -15,7 +15,10 @@ import psutil
 import pytest
 from support import WATCHDOG, ci_or_full, engine, eventually, in_soak, is_running, run, status_after
 
-from engine.bench.stopwatch import TreeSampler, measure
+from engine.bench.job_benchmark import _answer
+from engine.bench.job_runs import JobProgram, PrintingCount, Row
+from engine.bench.rounds import Run, RunOutput
+from engine.bench.stopwatch import Measurement, TreeSampler, measure
 from engine.runtime.system import can_watch_threads, usable_cores
 from engine_cmd.instruments.bench_jobs import _worker_counts
 
@@ -176,7 +179,7 @@ def test_series_of_sizes_shows_growth_and_the_serial_share():
     result = bench("--size", "200K,100K", *ONCE)
     names = [case["name"] for case in result["cases"]]
     assert names == ["size=200K, 2 workers", "size=100K, 2 workers"]
-    assert result["findings"][0].startswith("From size=100K to 200K (×2), 2 workers: time ×")
+    assert result["findings"][1].startswith("From size=100K to 200K (×2), 2 workers: time ×")
     assert [x for x, _ in result["plots"][0]["series"][0]["points"]] == [100 << 10, 200 << 10]
     assert 0 < result["serial_share"] <= 1
     assert f"{result['serial_share']:.0%} of the job runs alone" in " ".join(result["findings"])
@@ -207,7 +210,8 @@ def test_count_is_measured_with_its_flags(folder, flags, corpora):
     result = json.loads(ran.out)
     assert result["kind"] == "count"
     assert result["settings"]["bytes"] == corpora * os.path.getsize("lines.txt")
-    assert "The outputs and counters of all 4 runs are equal." in result["findings"]
+    runs = 4 if "--out" in flags else 2  # the warm-ups of a printed table give only its summary
+    assert f"The outputs and counters of all {runs} runs are equal." in result["findings"]
     assert sorted(os.listdir()) == before
 
 
@@ -392,6 +396,138 @@ def test_job_that_falls_back_to_one_process_gets_no_limit(folder):
     findings = " ".join(bench("job.py", "lines.txt", *ONCE, "--profile")["findings"])
     assert re.search("ran in one process, since .*job.py, line 3", findings)
     assert not re.search("The limit is|compiled kernels", findings)
+
+
+# --- the choice of workers -----------------------------------------------------------------------
+
+LOG_COMMANDS = """
+import sys
+if "engine_cmd.main" in sys.orig_argv or sys.orig_argv[1].endswith("/engine"):
+    with open("../commands", "a") as log:
+        print(*(word.partition("=")[0] for word in sys.orig_argv), file=log)
+"""
+
+
+@pytest.fixture
+def commands(tmp_path, monkeypatch):
+    """Return a function that lists the command lines of all runs, without the values of flags."""
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site/sitecustomize.py").write_text(LOG_COMMANDS)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "site"), prepend=os.pathsep)
+    pattern = r"(?m)^\S+ (?:-m )?\S+ ((?:mr run|count) .*)"
+    return lambda: re.findall(pattern, (tmp_path / "commands").read_text())
+
+
+@pytest.fixture
+def two_cores():
+    if usable_cores() < 2 or not hasattr(os, "sched_setaffinity"):
+        pytest.skip("needs two cores, and an affinity mask")
+    cores = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, sorted(cores)[:2])
+    yield
+    os.sched_setaffinity(0, cores)
+
+
+def bench_on_two_cores(*arguments, code=0):
+    """Run a benchmark in a new interpreter, which inherits the affinity mask of `two_cores`."""
+    command = [sys.executable, "-m", "engine_cmd.main", "bench", *arguments]
+    ran = run([*command, "--rounds=1", "--json", "--no-html"])
+    assert ran.code == code, ran.out + ran.err
+    return json.loads(ran.out)
+
+
+def rows(result):
+    return [(case["name"], case["workers"], case["default"]) for case in result["cases"]]
+
+
+@pytest.mark.usefixtures("two_cores")
+@pytest.mark.parametrize(
+    ("arguments", "plain"),
+    [
+        ("count lines.txt", "count --scratch lines.txt"),
+        ("mr wordcount lines.txt", "mr run --out --json wordcount lines.txt"),
+        ("mr jobs.py:Lines lines.txt", "mr run --out --json jobs.py:Lines lines.txt"),
+    ],
+)
+def test_small_input_is_measured_and_diagnosed_without_workers(commands, arguments, plain):
+    result = bench_on_two_cores(*arguments.split())
+    assert rows(result) == [
+        ("default workers", 1, True),
+        ("1 worker", 1, False),
+        ("2 workers", 2, False),
+    ]
+    timed, *_, diagnosed = commands()[-4:]
+    assert timed == diagnosed == plain
+    answer, limit, *_ = result["findings"]
+    assert re.fullmatch(r"Without --workers, a run takes \S+ s \(\S+ MB/s\) with 1 worker.", answer)
+    assert re.match("The limit is .* of one run with default workers", limit)
+    assert result["parts"]["map"]["share"] > 0 < result["parts"]["reduce"]["share"]
+    assert (result["serial_share"], result["outputs_equal"]) == (None, True)
+
+
+@pytest.mark.usefixtures("two_cores")
+def test_large_input_has_the_default_run_as_its_last_row(commands):
+    result = bench_on_two_cores("mr", "--size=17M")
+    assert rows(result) == [("1 worker", 1, False), ("2 workers", 2, True)]
+    assert ["--workers" in command for command in commands()[-3:]] == [True, False, False]
+    assert re.match(r"Without --workers, .* with 2 workers\.", result["findings"][0])
+
+
+@pytest.mark.usefixtures("two_cores")
+def test_growth_does_not_mix_choices_of_workers():
+    result = bench_on_two_cores("mr", "--size=100K,17M")
+    assert rows(result) == [
+        ("size=100K, default workers", 1, True),
+        ("size=100K, 2 workers", 2, False),
+        ("size=17M, 2 workers", 2, True),
+    ]
+    assert {entry["curve"] for entry in result["growth"]} == {"2 workers"}
+
+
+@needs_duets
+@pytest.mark.usefixtures("two_cores")
+@pytest.mark.parametrize(("size", "row"), [("100K", "default workers"), ("17M", "2 workers")])
+def test_duet_has_the_workers_of_the_default_run(commands, size, row):
+    flags = f"--size={size}", "--against=wordcount", "--method=duet"
+    changes = bench_on_two_cores("mr", *flags, code=5)["comparison"]["changes"]
+    assert [one["case"] for one in changes if one["metric"] == "path_seconds"] == [row]
+    first_duet = commands()[2 + len({one["case"] for one in changes}) * 2]
+    assert ("--workers" in first_duet) == (size == "17M")
+
+
+def test_printed_tables_are_compared_without_their_times(tmp_path):
+    def output(text):
+        (tmp_path / "stdout").write_text(text)
+        (tmp_path / "stderr").touch()
+        return count.read_output("round", tmp_path, Measurement(1, 1, 0, 0, None, 0, False, 0))
+
+    count = PrintingCount(Row("", [], ["lines.txt"], None, tmp_path), "")
+    count.warm_ups.append(Run("warm-up", None, RunOutput(1, {}, True, {}), [], []))
+    printed = engine("count", "lines.txt", "--top=all").out + "1  filler\n" * 10_000
+    slower = printed.replace(" in ", " in 10").replace("r)", "r); 2 workers died and were replaced")
+    assert output(slower).digests == output(printed).digests != output(f"{printed}1  a\n").digests
+    assert output(printed.replace("line", "lime")).digests != output(printed).digests
+    assert (output(printed).summary["deaths"], output(slower).summary["deaths"]) == (0, 2)
+
+
+@pytest.mark.parametrize(
+    ("one", "two", "is_large", "ending"),
+    [
+        ([2, 2.02, 1.98], [1, 1, 1], True, " times as fast as with 1 worker."),
+        ([2, 0.9, 1.2], [1, 1, 1], True, "with 2 workers."),
+        ([2], [1], True, "with 2 workers."),
+        ([2, 2.02, 1.98], [1, 1, 1], False, "with 1 worker; with --workers 2 it is 2.00 times"),
+        ([1, 1, 1], [2, 2.02, 1.98], False, "MB/s) with 1 worker."),
+    ],
+)
+def test_answer_has_a_speed_up_only_if_the_rounds_show_one(tmp_path, one, two, is_large, ending):
+    programs = []
+    for workers, times in enumerate((one, two), 1):
+        programs.append(program := JobProgram("", Row("", [], [], workers, tmp_path), "grep"))
+        for seconds in times:
+            cost = Measurement(seconds, 1, 0, 0, None, 0, False, 0)
+            program.turns.append(Run("round", cost, RunOutput(10**6, {}, True, {}), [], []))
+    assert ending in _answer(programs[is_large], programs)
 
 
 # --- the stopwatch -------------------------------------------------------------------------------

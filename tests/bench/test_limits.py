@@ -210,7 +210,7 @@ def test_profile_has_the_start_in_every_process():
 
 
 def run_of(wall, cpu=0):
-    return Measurement(wall, cpu, 0, 0, 0, None, 0, False, 0)
+    return Measurement(wall, cpu, 0, 0, None, 0, False, 0)
 
 
 def shares_of(parts):
@@ -246,13 +246,21 @@ def test_serial_share_counts_starts_and_single_tasks():
     tasks = [TaskTime(1, *span, {}) for span in spans]
     assert serial_share(run_of(10), tasks) == pytest.approx(6 / (6 + 8))
     assert serial_share(run_of(10), []) == 1
-    series = tasks_plot(run_of(10), tasks, 2).series
+    series = tasks_plot(run_of(10), tasks, "2 workers").series
     assert {one.name: max(y for _, y in one.points) for one in series} == {"start": 2, "map": 2}
 
 
 @pytest.mark.parametrize("limit", PARTS)
 def test_advice_for_a_kernel_names_no_python_code(limit):
-    part = PartTime(0.9, 2)
-    (finding,) = limit_findings(limit, part, 2, is_kernel=True, has_profile=False)
+    parts = {limit: PartTime(0.9, 2)}
+    (finding,) = limit_findings(parts, 2, "2 workers", is_kernel=True, has_profile=False)
     assert not any(word in finding for word in ("combine", "--profile", "__init__", "own map"))
-    assert parts_table({limit: part}, 2).rows[1][:2] == [limit, "90%"]
+    assert parts_table(parts, "2 workers").rows[1][:2] == [limit, "90%"]
+
+
+def test_parts_that_one_run_cannot_rank_are_named_together_without_advice():
+    shares = {"planning": 0.2, "map": 0.38, "shuffle": 0.42}
+    parts = {name: PartTime(share, 2) for name, share in shares.items()}
+    assert limit_findings(parts, 2, "2 workers", is_kernel=True, has_profile=False) == [
+        "The limit is shuffle or map: 42% and 38% of one run with 2 workers."
+    ]
