@@ -179,7 +179,7 @@ def test_series_of_sizes_shows_growth_and_the_serial_share():
     result = bench("--size", "200K,100K", *ONCE)
     names = [case["name"] for case in result["cases"]]
     assert names == ["size=200K, 2 workers", "size=100K, 2 workers"]
-    assert result["findings"][1].startswith("From size=100K to 200K (×2), 2 workers: time ×")
+    assert result["findings"][0].startswith("From size=100K to 200K (×2), 2 workers: time ×")
     assert [x for x, _ in result["plots"][0]["series"][0]["points"]] == [100 << 10, 200 << 10]
     assert 0 < result["serial_share"] <= 1
     assert f"{result['serial_share']:.0%} of the job runs alone" in " ".join(result["findings"])
