@@ -5,7 +5,9 @@ themselves, with default flags. The part `idle` runs one comparison at a time. T
 runs one comparison more than there are cores, side by side, so that they disturb each other.
 hyperfine gets as much time as `engine bench run` has taken.
 
-The command has one process, except in the versions `parallel` and `serial`.
+The command has one process, except in the versions `parallel` and `serial`. The subject `revision`
+is that command in a git repository, compared with `--against`. The subject `short` is `md5sum` of a
+file that takes it 5 ms.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from itertools import product
 from pathlib import Path
-from statistics import median
+from statistics import fmean, median
 from typing import Any
 
 from harness.system_info import environment
@@ -44,9 +46,16 @@ from jobs import verdict_work
 CPU_SECONDS = 1.0
 DELAY = 0.2
 """Share of the elapsed time by which the versions `sleep`, `fsync` and `serial` are slowed down."""
-VERSIONS = ("same", "cpu10", "cpu30", "sleep", "fsync", "serial", "parallel")
+VERSIONS = ("same", "cpu10", "cpu20", "cpu30", "sleep", "fsync", "serial", "parallel")
 """The versions that are compared with the original. `same` and `parallel` have no slowdown;
 `parallel` compares a command that has a process for each core with itself."""
+SUBJECTS = {
+    "job": {*VERSIONS} - {"cpu20", "parallel"},
+    "command": {*VERSIONS} - {"cpu20"},
+    "revision": {"same", "cpu10"},
+    "short": {"same", "cpu20"},
+}
+SHORT_SECONDS = 0.005
 VERDICTS = ("ok", "undecided", "worse")
 JOB = """\
 from engine.mapreduce import Job, Sum
@@ -124,16 +133,51 @@ class Verdicts(Workload):
 
     def generate(self) -> None:
         self.pairs: dict[tuple[str, str], list[str]] = {}
-        for subject, version in product(self.options.subjects, self.options.versions):
+        self.commands: dict[tuple[str, str], list[str]] = {}
+        for pair in product(self.options.subjects, self.options.versions):
+            subject, version = pair
+            if version not in SUBJECTS[subject]:
+                continue
+            if subject == "short":
+                self.commands[pair] = self.short_commands(version)
+                self.pairs[pair] = ["run", *self.commands[pair]]
+                continue
             is_parallel = subject == "job" or version in ("serial", "parallel")
-            cores = usable_cores() if is_parallel else 1
-            old, new = (self.plan(subject, name, cores) for name in ("same", version))
-            if subject == "command":
-                commands = [shlex.join(self.command(cores, plan)) for plan in (old, new)]
-                self.pairs[subject, version] = ["run", *commands]
-            elif version != "parallel":
+            cores, kind = (
+                usable_cores() if is_parallel else 1,
+                "job" if subject == "job" else "command",
+            )
+            old, new = (self.plan(kind, name, cores) for name in ("same", version))
+            if subject == "job":
                 files = [self.job(f"job_{version}", new), str(self.work / "text")]
-                self.pairs[subject, version] = ["mr", *files, "--against", self.job("old", old)]
+                self.pairs[pair] = ["mr", *files, "--against", self.job("old", old)]
+                continue
+            self.commands[pair] = [shlex.join(self.command(cores, plan)) for plan in (old, new)]
+            self.pairs[pair] = ["run", *self.commands[pair]]
+            if subject == "revision":
+                self.make_repository(version, old, new)
+                command = f'{shlex.quote(sys.executable)} verdict_work.py 1 . "$(< plan.json)"'
+                self.pairs[pair] = ["run", command, "--against=main"]
+
+    def short_commands(self, version: str) -> list[str]:
+        def command(name: str, size: float) -> list[str]:
+            (self.work / name).write_bytes(bytes(round(size)))
+            return ["md5sum", str(self.work / name)]
+
+        fixed, busy = (self.cpu_of(command("probe", size)) for size in (0, 10**7))
+        size = 10**7 * (SHORT_SECONDS - fixed) / (busy - fixed)
+        sizes = size, size * (1.2 if version == "cpu20" else 1)
+        return [shlex.join(command(f"{version}-{n}", one)) for n, one in enumerate(sizes)]
+
+    def make_repository(self, version: str, old: Plan, new: Plan) -> None:
+        """Make a repository with the old plan in `main`, and the new one in the working tree."""
+        (folder := self.work / f"repository-{version}").mkdir()
+        shutil.copy(verdict_work.__file__, folder)
+        (folder / "plan.json").write_text(json.dumps(old))
+        git = "git -c user.name=benchmark -c user.email=benchmark@example.invalid"
+        script = f"git init -b main && git add . && {git} commit --no-gpg-sign -m old"
+        self.run(["sh", "-c", script], folder).check_returncode()
+        (folder / "plan.json").write_text(json.dumps(new, indent=1))
 
     def execute(self) -> None:
         self.results: list[dict[str, Any]] = []
@@ -147,20 +191,22 @@ class Verdicts(Workload):
     def compare(self, part: str, turn: int, subject: str, version: str) -> dict[str, Any]:
         arguments, begin = self.pairs[subject, version], time.monotonic()
         with tempfile.TemporaryDirectory(dir=self.work) as folder:
-            done = self.run([*engine_command(), "bench", *arguments, "--json"], folder)
+            place = self.work / f"repository-{version}" if subject == "revision" else folder
+            flags = "--json", f"--html={folder}/page.html"
+            done = self.run([*engine_command(), "bench", *arguments, *flags], place)
             if not done.stdout or (report := json.loads(done.stdout))["error"]:
                 raise SystemExit(f"engine bench failed: {(done.stdout + done.stderr).decode()}")
             result = report["comparison"] | {"subject": subject, "version": version, "part": part}
             result |= {"seconds": time.monotonic() - begin, "load": os.getloadavg()[0]}
-            if subject == "command" and turn < self.options.hyperfine and shutil.which("hyperfine"):
+            if subject != "job" and turn < self.options.hyperfine and shutil.which("hyperfine"):
                 pair = sum(case["metrics"]["seconds"]["median"] for case in report["cases"])
                 runs = max(2, round(result["seconds"] / pair) - 1)
-                result["hyperfine"] = self.hyperfine(arguments[1:], runs, folder)
+                result["hyperfine"] = self.hyperfine(self.commands[subject, version], runs, folder)
         print(f"{part} {turn + 1}, {subject}, {version}: {result['verdict']}", flush=True)
         return result
 
     def hyperfine(self, commands: list[str], runs: int, folder: str) -> float:
-        flags = ["--warmup=1", f"--runs={runs}", "--export-json=times.json"]
+        flags = ["--shell=none", "--warmup=1", f"--runs={runs}", "--export-json=times.json"]
         self.run(["hyperfine", *flags, *commands], folder).check_returncode()
         old, new = json.loads(Path(folder, "times.json").read_text())["results"]
         return new["mean"] / old["mean"]
@@ -184,9 +230,11 @@ def targets(results: list[dict[str, Any]]) -> list[Target]:
     goals = []
     for (subject, version), found in by_pair(results).items():
         ok, _, worse = (100 * count / len(found) for count in counts_of(found))
+        if (subject, version) == ("short", "same"):
+            ok = 100 * fmean(one["verdict"] == "ok" and one["seconds"] <= 10 for one in found)
         name, is_same = f"{subject}, {version}", version in ("same", "parallel")
         goals.append(Target(f"{name}: ok", ok, 90 if is_same else 0, "%", at_least=is_same))
-        bounds = {"same": 5, "parallel": 5, "cpu10": 90, "cpu30": 100}
+        bounds = {"same": 5, "parallel": 5, "cpu10": 90, "cpu20": 90, "cpu30": 100}
         bound = bounds.get(version, 90 if subject == "job" else None)
         goals.append(Target(f"{name}: worse", worse, bound, "%", at_least=not is_same))
     return goals
@@ -237,7 +285,7 @@ def show(report: dict[str, Any], machine: dict[str, Any]) -> None:
 def main() -> int:
     parser = make_parser(__doc__, rounds=10)
     add_names(parser, "--parts", ("idle", "loaded"))
-    add_names(parser, "--subjects", ("job", "command"))
+    add_names(parser, "--subjects", tuple(SUBJECTS))
     add_names(parser, "--versions", VERSIONS)
     about = "rounds of each part in which hyperfine runs too (default %(default)s)"
     parser.add_argument("--hyperfine", type=int, default=2, metavar="N", help=about)

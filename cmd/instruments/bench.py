@@ -14,6 +14,7 @@ from engine_cmd.instruments.bench_report import (
     EXIT_CODES,
     THRESHOLD,
     format_flags,
+    judge_flag,
     print_markdown,
     print_warnings,
     report_flags,
@@ -29,8 +30,9 @@ if TYPE_CHECKING:
 EXAMPLES = """\
 examples:
   engine bench run 'python old.py' 'python new.py'
+  engine bench run 'python work.py' --against main
   engine bench count texts --ngram 2
-  engine bench mr  # word count with 1 to N workers
+  engine bench mr  # the word count of a generated text
   engine bench mr my_job.py books --profile
   engine bench mr new.py books --against old.py
   engine bench kv  # a temporary store
@@ -52,7 +54,7 @@ def run(argv: list[str]) -> int:
 
 
 def count(argv: list[str]) -> int:
-    """measure `engine count` with 1 to N workers, and find its bottleneck"""
+    """measure `engine count` as you run it, and find its bottleneck"""
     from engine_cmd.instruments.bench_count import add_arguments, run
     from engine_cmd.instruments.bench_jobs import check_page
 
@@ -60,7 +62,7 @@ def count(argv: list[str]) -> int:
 
 
 def mr(argv: list[str]) -> int:
-    """measure a job with 1 to N workers, and find its bottleneck"""
+    """measure a job as you run it, and find its bottleneck"""
     from engine_cmd.instruments.bench_jobs import check_page
     from engine_cmd.instruments.bench_mr import add_arguments, run
 
@@ -104,20 +106,24 @@ def _compare(argv: list[str]) -> int:
     parser.positional("before", "FILE", "result A: a benchmark's saved --json output; - is stdin")
     parser.positional("after", "FILE", "result B, which is compared with A; - is stdin")
     threshold_flag(parser, THRESHOLD)
+    judge_flag(parser)
     format_flags(parser, "print one JSON object, also for errors")
     flags = parser.parse_args(argv)
     if flags.before == flags.after == "-":
         parser.error("only one of the two results can come from stdin")
-    from engine.bench.compare import compare_reports
+    from engine.bench.answers import saved_answer
+    from engine.bench.compare import FIGURES, compare_reports
 
-    comparison = compare_reports(_read(flags.before), _read(flags.after), flags.threshold / 100)
+    reports = _read(flags.before), _read(flags.after)
+    comparison = compare_reports(*reports, flags.threshold / 100, flags.judge or FIGURES)
+    answer = [*saved_answer(comparison), comparison.summary()]
     print_warnings(comparison.warnings)
     if flags.json:
         print_json({**comparison.to_json(), "error": None})
     elif flags.markdown:
-        print_markdown([], [comparison.table()], [comparison.summary()])
+        print_markdown(answer, [comparison.table()], [])
     else:
-        print_lines(*table_lines(comparison.table()), "", comparison.summary())
+        print_lines(*answer, "", *table_lines(comparison.table()))
     return EXIT_CODES[comparison.verdict]
 
 

@@ -129,11 +129,17 @@ def check_page(flags: Namespace) -> ResultFile:
     return page
 
 
-def run(flags: Namespace, kind: str, versions: Callable[[Row], list[JobProgram]]) -> int:
+def run(
+    flags: Namespace,
+    kind: str,
+    versions: Callable[[Row], list[JobProgram]],
+    revision_name: str | None = None,
+) -> int:
     """Run the benchmark of a job, print its report, and return the exit code.
 
     `versions` is called for each combination of a number of workers and a value of `--parameter`.
-    It returns the programs to measure with these settings.
+    It returns the programs to measure with these settings. `revision_name` is that of the baseline,
+    if it is a revision.
     """
     from engine.bench.job_benchmark import JobBenchmark, with_default_run
     from engine.bench.job_inputs import check_repeatable, find_books, write_text
@@ -141,7 +147,7 @@ def run(flags: Namespace, kind: str, versions: Callable[[Row], list[JobProgram]]
     from engine.runtime.system import usable_cores
 
     advice = "name the other version with --against"
-    method, threshold = bench_rounds.comparison_of(flags, flags.against is not None, advice)
+    rules = bench_rounds.rules_of(flags, flags.against is not None, advice)
     parameter, cores = _parameter(flags), min(usable_cores(), WORKERS_MAX)
     sizes = [_text_size(flags, value, cores) for value in parameter.values]
     books = [] if flags.books is None else find_books(flags.books)
@@ -149,6 +155,7 @@ def run(flags: Namespace, kind: str, versions: Callable[[Row], list[JobProgram]]
     check_repeatable(name for names in inputs for name in names)
     counts = flags.workers or ([cores] if parameter.name else _worker_counts(str(cores)))
     with bench_rounds.work_folder(flags.scratch) as work:
+        revision = bench_rounds.check_out(revision_name, flags.build, work)
         blank, sweeps = _blank_report(flags, kind, work), []
         for value, size, names in zip(parameter.values, sizes, inputs, strict=True):
             text = work / f"text-{size}"
@@ -156,12 +163,16 @@ def run(flags: Namespace, kind: str, versions: Callable[[Row], list[JobProgram]]
                 show_progress(f"writing {blank.settings['inputs'][0]}")
                 write_text(text, size, books)
             job_flags = [parameter.fill(flag, value) for flag in flags.job_flags]
-            row = Row(parameter.label(value, ""), job_flags, names or [str(text)], None, work)
+            row = Row(
+                parameter.label(value, ""), job_flags, names or [str(text)], None, work, revision
+            )
             sweep: Sweep = [versions(row._replace(workers=workers)) for workers in counts]
             if not flags.workers:
                 sweep = with_default_run(sweep, versions(row), show_progress)
             sweeps.append(sweep)
-        benchmark = JobBenchmark(sweeps, parameter, method, threshold, work, show_progress)
+        benchmark = JobBenchmark(
+            sweeps, parameter, rules._replace(revision=revision), work, show_progress
+        )
         benchmark.run(flags.rounds, profile=flags.profile)
     report = benchmark.report(blank, flags.against)
     return bench_rounds.finish(flags, report, benchmark.rounds.interruption)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import os
 import re
 from argparse import SUPPRESS, Namespace
@@ -30,6 +31,7 @@ examples:
   engine bench mr wordcount 'c4/*.json.gz' --field text
   engine bench mr my_job.py pages --set depth=3 --workers 2,8 --profile
   engine bench mr new.py pages --against old.py  # is new.py slower?
+  engine bench mr job.py pages --against main    # slower than in main?
   engine bench mr my_job.py --size 8M,16M,32M    # does it grow linearly?
 """
 LEFT_OUT = (
@@ -47,7 +49,8 @@ def add_arguments(parser: Parser) -> None:
     app = parser.add_argument("app", default="wordcount", metavar="APP", help=help_text)
     app.required = False  # with nargs ?, no flag could precede an INPUT
     bench_jobs.add_arguments(parser, "5, or as many as --against needs")
-    parser.option("--against", "APP", "another version of the job, as the baseline to compare with")
+    help_text = "the baseline to compare with: another job, or a git revision such as main"
+    parser.option("--against", "APP|REVISION", help_text)
     bench_rounds.comparison_flags(parser)
     parser.flag("--profile", "also show the job's own hottest functions")
     parser.option("--top", "K", SUPPRESS)
@@ -63,13 +66,32 @@ def run(flags: Namespace) -> int:
             "`engine bench run 'COMMAND'`."
         )
     apps = {"": flags.app} if flags.against is None else {"A": flags.against, "B": flags.app}
+    revision = None if flags.against is None or _names_a_job(flags.against) else flags.against
+    if revision is not None:
+        apps = dict.fromkeys("AB", os.path.relpath(flags.app) if "/" in flags.app else flags.app)
     for app in apps.values():
         _check_job(app)
 
     def versions(row: Row) -> list[JobProgram]:
+        if revision is not None:  # both sides read the same inputs
+            row = row._replace(inputs=[_from_anywhere(name) for name in row.inputs])
         return [JobProgram(name, row, app) for name, app in apps.items()]
 
-    return bench_jobs.run(flags, "mr", versions)
+    return bench_jobs.run(flags, "mr", versions, revision)
+
+
+def _names_a_job(name: str) -> bool:
+    """Return whether the value of `--against` is meant as a job, and not as a revision."""
+    from engine.mapreduce.apps import BUILT_IN
+
+    return name in BUILT_IN or bool(re.search(r"[: ]|\.py(#\d+)?$", name.partition("@{")[0]))
+
+
+def _from_anywhere(name: str) -> str:
+    """Return an input in a form that does not depend on the current folder."""
+    if "://" in name:
+        return name
+    return os.path.join(os.getcwd() if os.path.exists(name) else glob.escape(os.getcwd()), name)
 
 
 def _check_job(app: str) -> None:

@@ -13,6 +13,7 @@ from engine_cmd.flags import Parser
 from engine_cmd.instruments.bench_report import (
     EXIT_CODES,
     THRESHOLD,
+    judge_flag,
     print_report,
     show_progress,
     threshold_flag,
@@ -23,13 +24,18 @@ if TYPE_CHECKING:
 
     from engine.bench.growth import Parameter
     from engine.bench.results import Report
+    from engine.bench.revision import Revision
+    from engine.bench.rounds import Rules
 
 VALUES_MAX = 100
 
 
 def comparison_flags(parser: Parser) -> None:
-    """Add `--threshold` and `--method`."""
+    """Add `--build`, `--threshold`, `--judge` and `--method`."""
+    help_text = "with a revision, run this once in its folder and once in the working tree, untimed"
+    parser.option("--build", "COMMAND", help_text)
     threshold_flag(parser, None)
+    judge_flag(parser)
     help_text = (
         "how to compare: duet runs the versions at the same time on one core, and turns runs them "
         "one after the other (default: duet if possible)"
@@ -37,16 +43,37 @@ def comparison_flags(parser: Parser) -> None:
     parser.option("--method", "NAME", help_text, choices=("duet", "turns"))
 
 
-def comparison_of(flags: Namespace, is_compared: bool, advice: str) -> tuple[str, float]:
-    """Return the `--method` and the `--threshold`, as a fraction, with defaults applied.
+def rules_of(flags: Namespace, is_compared: bool, advice: str) -> Rules:
+    """Return the rules that the flags set for a comparison.
 
-    Raises UsageError if either is given although nothing is compared. `advice` ends that message,
-    and says how to request a comparison.
+    Raises UsageError if one is given although nothing is compared. `advice` ends that message, and
+    says how to request a comparison.
     """
-    for name in ("threshold", "method"):
+    from engine.bench.compare import FIGURES
+    from engine.bench.rounds import Rules
+
+    for name in ("threshold", "judge", "method"):
         if getattr(flags, name) is not None and not is_compared:
             raise UsageError(f"--{name} is for a comparison: {advice}.")
-    return flags.method or "auto", (THRESHOLD if flags.threshold is None else flags.threshold) / 100
+    threshold = THRESHOLD if flags.threshold is None else flags.threshold
+    return Rules(flags.method or "auto", threshold / 100, flags.judge or FIGURES)
+
+
+def check_out(name: str | None, build: str | None, work: Path) -> Revision | None:
+    """Check out the revision `name` below `work`, if there is one, and build both sides."""
+    from engine.bench.command_runs import build_sides
+    from engine.bench.revision import Revision
+
+    if name is None:
+        if build is not None:
+            raise UsageError(
+                "--build is for a revision: name one with --against, or use --prepare."
+            )
+        return None
+    revision = Revision(name, work)
+    if build:
+        build_sides(revision, build, work, show_progress)
+    return revision
 
 
 def parameter_flag(parser: Parser) -> None:

@@ -19,13 +19,14 @@ if TYPE_CHECKING:
 DESCRIPTION = """\
 Measure shell commands, including their child processes, in rounds after a warm-up, and compare each
 with the first command. They run in the current folder. In a command, {dir} stands for a new folder
-that is deleted after the run. Each figure is the median of the rounds, ± half their range.
+that is deleted after the run. Each figure is the median of the rounds, ± its uncertainty.
 
 Exit codes: 0 no command is worse than the first, 1 one is worse or --same-output has failed, 5 the
 noise could hide a loss beyond the threshold, 70 a command has failed."""
 EXAMPLES = """\
 examples:
   engine bench run 'python old.py data.csv' 'python new.py data.csv'
+  engine bench run './app data.csv' --against main --build make
   engine bench run 'wc -w big.txt' 'engine count big.txt' --input big.txt
   engine bench run 'gzip {dir}/log' --prepare 'cp log {dir}'
   engine bench run 'python primes.py {n}' --parameter n=10000,20000,40000
@@ -49,9 +50,11 @@ def add_arguments(parser: Parser) -> None:
         "--same-output",
         "fail unless all runs print the same output and write the same files into {dir}",
     )
-    help_text = "number of runs of each command (default: 5, or as many as a comparison needs)"
+    help_text = "number of runs of each command (default: 5, or as many as are needed)"
     parser.option("--rounds", "N", help_text, type=int_between(1, 1000))
     bench_rounds.parameter_flag(parser)
+    help_text = "compare the working tree with this revision of its git repository, such as main"
+    parser.option("--against", "REVISION", help_text)
     bench_rounds.comparison_flags(parser)
     parser.option(
         "--scratch", "DIR", "folder for the runs' temporary folders and outputs (default: $TMPDIR)"
@@ -59,7 +62,7 @@ def add_arguments(parser: Parser) -> None:
 
 
 def check_page(flags: Namespace) -> ResultFile:
-    commands = bench_rounds.filled(flags, [*flags.commands, *flags.prepare])
+    commands = bench_rounds.filled(flags, [*flags.commands, *flags.prepare, flags.build or ""])
     return page_file(flags, [*bench_rounds.filled(flags, flags.input), *words_of(commands)])
 
 
@@ -69,10 +72,16 @@ def run(flags: Namespace) -> int:
 
     commands = _commands(flags)
     parameter = bench_rounds.parameter_of(flags, [*flags.commands, *flags.prepare])
-    method, threshold = bench_rounds.comparison_of(flags, len(commands) > 1, "give two commands")
+    rules = bench_rounds.rules_of(flags, len(commands) > 1, "give two commands, or --against")
     with bench_rounds.work_folder(flags.scratch) as work:
+        if revision := bench_rounds.check_out(flags.against, flags.build, work):
+            old, new = (one._replace(environment=revision.environment()) for one in commands)
+            commands, rules = (
+                [old._replace(cwd=revision.cwd), new],
+                rules._replace(revision=revision),
+            )
         busy = busy_warnings()
-        benchmark = CommandBenchmark(commands, parameter, method, threshold, work, show_progress)
+        benchmark = CommandBenchmark(commands, parameter, rules, work, show_progress)
         benchmark.run(flags.rounds)
         report = benchmark.report(describe_machine(work), busy)
     return bench_rounds.finish(flags, report, benchmark.rounds.interruption)
@@ -81,7 +90,10 @@ def run(flags: Namespace) -> int:
 def _commands(flags: Namespace) -> list[Command]:
     from engine.bench.command_runs import Command
 
-    count = len(flags.commands)
+    if flags.against is not None and flags.commands[1:]:
+        raise UsageError("--against runs one command on both sides: give only one, in quotes.")
+    texts = flags.commands if flags.against is None else 2 * flags.commands
+    count = len(texts)
     if count > len(ascii_uppercase):
         raise UsageError(
             f"{count} commands are more than {len(ascii_uppercase)}: put each command in quotes."
@@ -96,7 +108,7 @@ def _commands(flags: Namespace) -> list[Command]:
         preparations = preparations * count
     if len(preparations) != count:
         raise UsageError("Give --prepare once for all commands, or once for each.")
-    rows = zip(names, flags.commands, preparations, strict=True)
+    rows = zip(names, texts, preparations, strict=True)
     return [
         Command(name, text, before, flags.input, flags.same_output) for name, text, before in rows
     ]

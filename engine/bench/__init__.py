@@ -1,15 +1,16 @@
 """Benchmarks of commands, jobs and stores: `engine bench` (docs/instruments/measuring.md).
 
 Every benchmark produces a `results.Report`. `page` and `markdown` display a report, `compare`
-compares two reports, and `machine` describes the computer.
+compares two reports, `answers` words the result, and `machine` describes the computer.
 
 Two versions of a command or job are compared in two ways. In *turns* they run one after the other,
 each on all cores. In a *duet* they run at the same time on one core, so that noise affects both
 alike.
 
 * Commands and jobs: `stopwatch` times processes, and `rounds` runs them in turns and duets.
-  `conflicts` detects programs that cannot run at the same time, and `schedule` decides when to
-  stop. `critical_path`, `growth` and `run_report` evaluate the runs.
+  `footprint` traces what a warm-up uses, `conflicts` detects programs that cannot run at the same
+  time, and `schedule` decides when to stop. `critical_path`, `growth` and `run_report` evaluate the
+  runs. `revision` checks out a git revision, and `revision_check` that each side runs its own code.
 * `command_runs` and `job_runs` define one run; `command_benchmark` and `job_benchmark` define the
   whole benchmark. `job_limits` divides a job's time among its stages, and `job_diagnosis` explains
   the result.

@@ -15,13 +15,14 @@ from statistics import median
 from typing import Any
 
 from engine.bench import run_report
+from engine.bench.answers import speed_answer
 from engine.bench.command_runs import Command, CommandProgram
 from engine.bench.compare import FIGURES, Comparison, MetricPair, compare_pairs
 from engine.bench.critical_path import Concurrency, concurrency_of
 from engine.bench.growth import Parameter, add_growth
-from engine.bench.results import Case, Metric, Report, Table
-from engine.bench.rounds import RoundRunner, find_difference
-from engine.bench.run_report import MB, cost_metrics
+from engine.bench.results import Bars, Case, Metric, Report, Table, format_seconds
+from engine.bench.rounds import RoundRunner, Rules, find_difference
+from engine.bench.run_report import MB, STRETCH, cost_metrics
 from engine.bench.schedule import play_rounds
 from engine.mapreduce.units import plural
 from engine.runtime.system import usable_cores
@@ -36,7 +37,8 @@ SAMPLED_MB_MIN = 300
 """Lower bound, in MB, for the memory peak of which the regression threshold is a fraction. With a
 smaller peak, an increase counts only if it exceeds that fraction of this value, since small peaks
 vary too much with the timing of the samples."""
-SHORT_SECONDS = 0.01
+TITLE_WIDTH = 40
+"""The answer quotes a command of up to this many characters."""
 LINGERING_SECONDS = 0.1
 
 
@@ -48,18 +50,17 @@ class CommandBenchmark:
         self,
         commands: Sequence[Command],
         parameter: Parameter,
-        method: str,
-        threshold: float,
+        rules: Rules,
         work: Path,
         progress: Callable[[str], None],
     ) -> None:
-        self._commands, self._parameter, self._threshold = commands, parameter, threshold
+        self._commands, self._parameter, self._rules = commands, parameter, rules
         self._groups = [
             [CommandProgram(command, parameter, value) for command in commands]
             for value in parameter.values
         ]
         self._programs = [program for group in self._groups for program in group]
-        self.rounds = RoundRunner(self._groups, self._groups, method, work, progress)
+        self.rounds = RoundRunner(self._groups, self._groups, rules, work, progress)
 
     def run(self, total: int | None) -> None:
         """Run `total` rounds, or with None as many as `schedule.play_rounds` chooses. Raises
@@ -71,7 +72,8 @@ class CommandBenchmark:
         """Return the report of the finished rounds. `busy` has the warnings about other load on the
         machine that were collected before the first run."""
         commands, last = self._commands, self._groups[-1]
-        cases = [_case(program, group) for group in self._groups for program in group]
+        is_busy = any(_seconds(one).median > STRETCH * _path(one).median for one in self._programs)
+        cases = [_case(one, group, is_busy) for group in self._groups for one in group]
         settings: dict[str, Any] = {f"command {one.name}": one.text for one in commands}
         settings |= {f"prepare {one.name}": one.preparation for one in commands if one.preparation}
         sizes = [group[0].turns[0].output.input_bytes for group in self._groups]
@@ -84,6 +86,9 @@ class CommandBenchmark:
                 findings.append(run_report.serial_finding(program.name, share, machine["cores"]))
         legend = Table("", [["", "command"], *([one.name, one.text] for one in commands)])
         title, warnings = plural(len(commands), "command"), self._warnings()
+        if revision := self._rules.revision:
+            old, new = (command.name for command in commands)
+            title = f"{revision.title} ({old}) and the working tree ({new})"
         report = Report(
             "run", title, settings, machine, cases, findings, warnings, plots, (legend,)
         )
@@ -91,17 +96,21 @@ class CommandBenchmark:
         report = add_growth(report, self._parameter, sizes, curves)
         if len(commands) > 1:
             report = self._add_comparison(report)
+        elif not report.answer:
+            report = self._add_times(report, is_busy)
         if commands[0].checks_output:
             report = self._add_outputs(report)
         return run_report.add_conditions(report, self.rounds, busy)
 
     def _compare(self) -> Comparison:
-        pairs = []
+        pairs, threshold, figures = [], self._rules.threshold, self._rules.figures
         for first, *others in self._groups:
             for other in others:
-                pairs += _pairs(first, other, self._threshold)
-        changes = compare_pairs(pairs, self._threshold, sequential=self.rounds.has_duets)
-        return Comparison(changes, [])
+                pairs += _pairs(first, other, threshold)
+        has_duets = self.rounds.has_duets
+        return Comparison(
+            compare_pairs(pairs, threshold, sequential=has_duets, figures=figures), []
+        )
 
     def _is_decided(self) -> bool:
         """Return whether the benchmark can stop early: each command is either known to be worse
@@ -112,16 +121,51 @@ class CommandBenchmark:
                 return False
         return True
 
+    def _title(self, program: CommandProgram) -> str:
+        """Return the name of a command in the answer, with its text or side if that is short."""
+        text = program.command.text
+        if revision := self._rules.revision:
+            text = revision.name if program.command.cwd else "working tree"
+        elif sum(command.text == text for command in self._commands) > 1:
+            return program.name
+        is_plain = len(text) <= TITLE_WIDTH and text.isprintable() and "`" not in text
+        return f"{program.name} ({text})" if is_plain else program.name
+
+    def _add_times(self, report: Report, is_busy: bool) -> Report:
+        """Answer how long the only command takes, or for which value of a series it is faster."""
+        first, *others = self._programs
+        if others:
+            figure = _path if is_busy else _seconds
+            pairs = [MetricPair(one.case, figure(first), figure(one)) for one in others]
+            changes = {change.case: change for change in compare_pairs(pairs, 0)}
+            answer, bars = speed_answer(first.case, changes, figure(first).median)
+            return report._replace(answer=answer, bars=bars)
+        seconds, title = _seconds(first), self._title(first)
+        usual, least, noise = seconds.median, min(seconds.samples), seconds.noise
+        text = f"{title} takes {format_seconds(usual, noise)}"
+        if seconds.spread is None:
+            return report._replace(answer=[f"{text}, in a single run."])
+        text += f" ±{seconds.spread:.0%}; the fastest of {len(seconds.samples):,} runs took "
+        bars = Bars("Elapsed time", [(title, [usual, usual - noise, usual + noise])])
+        answer = [f"{text}{format_seconds(least, noise)}."]
+        if is_busy:
+            idle = format_seconds(_path(first).median, _path(first).noise)
+            answer.append(f"On an idle machine, it would take about {idle}.")
+        return report._replace(answer=answer, bars=bars)
+
     def _add_comparison(self, report: Report) -> Report:
         comparison = self._compare()
         first, *others = (command.name for command in self._commands)
-        verdicts, findings = {}, []
-        for case, own in comparison.by_case().items():
-            verdicts[case] = {figure: own.only(figure).verdict for figure in FIGURES}
-            text = "CPU time {cpu}, elapsed time {elapsed}, memory {memory}".format(
-                **verdicts[case]
-            )
+        verdicts, findings, by_case = {}, [], comparison.by_case()
+        for case, own in by_case.items():
+            found = verdicts[case] = {name: own.only(name).verdict for name in FIGURES}
+            text = "CPU time {cpu}, elapsed time {elapsed}, memory {memory}".format(**found)
             findings.append(f"{case} against {first}: {text}.")
+        baseline, *last = self._groups[-1]
+        changes = {self._title(one): by_case[one.case].changes for one in last}
+        name, value = self._parameter.name, self._parameter.values[-1]
+        prefix = f"With {name}={value}: " if name else ""
+        report = run_report.add_speeds(report, self._title(baseline), changes, baseline, prefix)
         table = comparison.table(first, "other" if len(others) > 1 else others[0])
         return run_report.add_comparison(
             report._replace(findings=[*findings, *report.findings]),
@@ -137,7 +181,7 @@ class CommandBenchmark:
         if not difference and not any(group[0].output.has_result for group in runs):
             text = "No outputs were compared: the commands must write to stdout or into {dir}."
             details = {**(report.details or {}), "outputs_equal": None}
-            return report._replace(findings=[text, *report.findings], details=details)
+            return report._replace(answer=[text, *report.answer], details=details)
         if not difference:
             report.findings.append(f"The outputs of all {sum(map(len, runs))} runs are equal.")
         return run_report.add_difference(report, difference)
@@ -153,13 +197,12 @@ class CommandBenchmark:
 def _warnings_of(program: CommandProgram) -> Iterator[str]:
     costs = [run.measurement for run in program.turns]
     usual_cpu = median(cost.cpu for cost in costs)
-    if program.warm_ups[0].measurement.cpu > WARM_UP_FACTOR * usual_cpu + WARM_UP_SECONDS:
+    first_cpu = 0.0 if program.has_compiled else program.warm_ups[0].measurement.cpu
+    if first_cpu > WARM_UP_FACTOR * usual_cpu + WARM_UP_SECONDS:
         yield (
             "the warm-up did far more work than the rounds; if they only reuse its results, "
             "remove those with --prepare."
         )
-    elif median(cost.wall for cost in costs) < SHORT_SECONDS:
-        yield "the shell's start is a large part of so short a run; give it more work."
     if median(cost.lingered for cost in costs) > LINGERING_SECONDS:
         yield "processes outlive the command, whose time lacks theirs; end it with `wait $!`."
     if line := program.turns[-1].output.stderr:
@@ -170,12 +213,16 @@ def _seconds(program: CommandProgram) -> Metric:
     return Metric("seconds", "seconds", [run.measurement.wall for run in program.turns], "lower")
 
 
-def _case(program: CommandProgram, group: Sequence[CommandProgram]) -> Case:
+def _case(program: CommandProgram, group: Sequence[CommandProgram], is_busy: bool) -> Case:
+    """Return a command's row. With `is_busy`, it also has the time on an idle machine."""
     seconds, costs = _seconds(program), [run.measurement for run in program.turns]
-    metrics = [seconds]
+    metrics = [seconds, Metric("min_seconds", "min s", seconds.samples, "", min(seconds.samples))]
+    if is_busy:
+        metrics.append(_path(program)._replace(better="", is_shown=not program.duets))
     if len(group) > 1:
         first = _seconds(group[0]).median
-        metrics.append(Metric("relative", "relative", [own / first for own in seconds.samples]))
+        ratios = [own / first for own in seconds.samples]
+        metrics.append(Metric("relative", "relative", ratios, is_shown=False))
     if program.command.inputs:
         metrics.append(Metric("mb_per_second", "MB/s", run_report.speeds_of(program.turns)))
     metrics += cost_metrics(program.turns)
@@ -201,11 +248,10 @@ def _serial_share(program: CommandProgram) -> float | None:
 def _pairs(first: CommandProgram, other: CommandProgram, threshold: float) -> list[MetricPair]:
     """Return the pairs of metrics by which the command `other` is compared with the command
     `first`."""
-    case, versions = other.case, (first, other)
-    old_cpu, new_cpu = (cost_metrics(one.duets or one.turns)[0] for one in versions)
+    case = other.case
     old_alone, old_peak, old_largest = cost_metrics(first.turns)
     new_alone, new_peak, new_largest = cost_metrics(other.turns)
-    pairs = [run_report.cpu_pair(case, old_cpu, new_cpu, _seconds(first))]
+    pairs = [run_report.cpu_pair(case, first, other)]
     if other.duets:
         doubt = "other load may hide waits" if _may_hide_waits(first, other, threshold) else ""
         pairs.append(MetricPair(case, _path(first), _path(other), doubt=doubt))
@@ -220,8 +266,8 @@ def _pairs(first: CommandProgram, other: CommandProgram, threshold: float) -> li
 
 
 def _path(program: CommandProgram) -> Metric:
-    rounds = zip(_concurrencies(program), program.duets, strict=True)
-    return run_report.path_metric([turn.path(duet.measurement.cpu) for turn, duet in rounds])
+    rounds = zip(_concurrencies(program), program.duets or program.turns, strict=True)
+    return run_report.path_metric([turn.path(run.measurement.cpu) for turn, run in rounds])
 
 
 def _may_hide_waits(first: CommandProgram, other: CommandProgram, threshold: float) -> bool:

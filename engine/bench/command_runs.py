@@ -7,12 +7,13 @@ import os
 import re
 import shutil
 import signal
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from engine.bench.growth import Parameter, fill_in
 from engine.bench.job_inputs import check_repeatable
-from engine.bench.rounds import Program, RunOutput, digest_of
+from engine.bench.revision import Revision
+from engine.bench.rounds import Program, RunOutput, digest_of, run_folder
 from engine.bench.stopwatch import Launch, Measurement, last_lines, measure_alone
 from engine.errors import EngineError, NotFoundError
 from engine.mapreduce.scheduling.failure_tracker import describe_exit
@@ -32,6 +33,9 @@ class Command(Record):
     preparation: str
     inputs: Sequence[str]
     checks_output: bool
+    cwd: Path | None = None
+    """The folder of a revision, or None for the current folder."""
+    environment: Mapping[str, str] = os.environ
 
 
 class CommandProgram(Program):
@@ -43,24 +47,30 @@ class CommandProgram(Program):
         self.command, self.case = command, parameter.label(value, command.name)
         self._values = {parameter.name: value}
         self._input_bytes = 0
-        words = re.findall(r"""[^\s'"<>|;&=()]+""", parameter.fill(command.text, value))
+        words = re.findall(
+            r"""[^\s'"<>|;&=()]+""", parameter.fill(f"{command.text} {command.preparation}", value)
+        )
         paths = [os.path.expanduser(word) for word in words if word.strip("/")]
         super().__init__(command.name, f" ({self.case})", paths)
 
+    def set_up(self, folder: Path, measure: Callable[[Launch], Measurement]) -> None:
+        (folder / "dir").mkdir()
+        if text := self.command.preparation:
+            code = measure(self._launch(text, folder)).code
+            _check_exit(text, f"preparation{self.label}", folder, code, self.command.cwd)
+
     def prepare(self, folder: Path, in_duet: bool) -> Launch:
-        own = folder / "dir"
-        own.mkdir()
-        environment = os.environ | {FOLDER_VARIABLE: str(own)}
-        values = self._values | {"dir": quote_path(own)}
-        if text := fill_in(self.command.preparation, values):
-            code = measure_alone(Launch(_in_shell(text), folder, environment)).code
-            _check_exit(self.command.preparation, f"preparation{self.label}", folder, code)
-        inputs = [fill_in(name, values | {"dir": str(own)}) for name in self.command.inputs]
-        self._input_bytes = sum(map(_size_of, inputs))
-        return Launch(_in_shell(fill_in(self.command.text, values)), folder, environment)
+        values = self._values | {"dir": str(folder / "dir")}
+        self._input_bytes = sum(_size_of(fill_in(name, values)) for name in self.command.inputs)
+        return self._launch(self.command.text, folder)
+
+    def _launch(self, text: str, folder: Path) -> Launch:
+        script = fill_in(text, self._values | {"dir": quote_path(folder / "dir")})
+        environment = {**self.command.environment, FOLDER_VARIABLE: str(folder / "dir")}
+        return Launch(_in_shell(script), folder, environment, cwd=self.command.cwd, is_shell=True)
 
     def read_output(self, name: str, folder: Path, measurement: Measurement) -> RunOutput:
-        _check_exit(self.command.text, name, folder, measurement.code)
+        _check_exit(self.command.text, name, folder, measurement.code, self.command.cwd)
         outputs = {}
         if self.command.checks_output:
             outputs["the standard output"] = folder / "stdout"
@@ -72,6 +82,17 @@ class CommandProgram(Program):
         return RunOutput(self._input_bytes, digests, has_result, {}, stderr=stderr)
 
 
+def build_sides(revision: Revision, text: str, work: Path, progress: Callable[[str], None]) -> None:
+    """Run the build step in the revision's folder, and then in the working tree, so that whatever
+    it installs elsewhere ends up as the working tree's. Raises EngineError if it fails."""
+    for name, cwd in ((revision.name, revision.cwd), ("the working tree", None)):
+        progress(f"build of {name}")
+        with run_folder(work) as folder:
+            launch = Launch(_in_shell(text), folder, revision.environment(), cwd=cwd)
+            _check_exit(text, f"build of {name}", folder, measure_alone(launch).code)
+    revision.is_built = True
+
+
 def _in_shell(text: str) -> list[str]:
     """Return the arguments that run `text` in a shell which stops at the first failing step. With
     bash, a failure inside a pipeline counts too."""
@@ -80,7 +101,7 @@ def _in_shell(text: str) -> list[str]:
     return ["/bin/sh", "-e", "-c", "--", text]
 
 
-def _check_exit(text: str, name: str, folder: Path, code: int) -> None:
+def _check_exit(text: str, name: str, folder: Path, code: int, cwd: Path | None = None) -> None:
     """Raise EngineError if the command has failed. A broken pipe, as in `sort | head`, is no
     failure, unless it may have kept a later step from running."""
     unquoted = re.sub(r"""'[^']*'|"[^"]*"|\\.""", "", text).strip("; \n")
@@ -89,7 +110,9 @@ def _check_exit(text: str, name: str, folder: Path, code: int) -> None:
         return
     reason = last_lines(folder / "stderr").rstrip(".") or "no message"
     advice = "correct it, or append `|| true` to the step that may fail"
-    if code in NOT_STARTED:
+    if cwd is not None:
+        advice = "if the revision's folder lacks something, make it with --build"
+    elif code in NOT_STARTED:
         advice = "put each command with its arguments in one pair of quotes, and check its name"
     elif code == BROKEN_PIPE:
         reason, advice = "a broken pipe", "if that is intended, begin it with `set +o pipefail;`"

@@ -49,6 +49,7 @@ ROUNDS_PER_OUTLIER = 5
 FREE_CORES_RATIO = 1.15
 """If other programs left one of two benchmarks this many times as many free cores as the other,
 that may explain the verdict, and the comparison is left undecided."""
+SHELL_MATTERS_SECONDS = 0.05
 MACHINE_KEYS = ("cpu", "cores", "filesystem")
 """Keys of a machine's description. A comparison warns if its two reports differ in one of them."""
 FIGURES = ("cpu", "elapsed", "memory")
@@ -105,11 +106,13 @@ class Change(Record):
     None if it cannot be computed."""
     judged: bool = True
     """Whether this change counts for the overall verdict. It is False for a cross-check (a noisy,
-    secondary metric) that shows no loss, and for a change that `is_ignored`."""
+    secondary metric) that shows no further loss, and for a change that `is_ignored`."""
     doubt: str = ""
     """Why the verdict is `unknown`, if the cause is something other than noise; else ""."""
     bounds: tuple[float, float] | None = None
     """Confidence interval of `change`, at a level of 95 % or more; `noise` is half its width."""
+    is_rate: bool = False
+    """True if a higher figure is better."""
     is_ignored: bool = False
     """True if the user has left this kind of metric out of the verdict."""
 
@@ -117,28 +120,34 @@ class Change(Record):
     def subject(self) -> str:
         return f"{NOUNS.get(self.metric, self.label)} ({self.case})"
 
-    def percent(self, share: float, sign: str = "") -> str:
-        return format_percent(share, self.noise_or_default, sign)
-
     @property
-    def noise_or_default(self) -> float:
-        return SINGLE_SAMPLE_NOISE if self.noise is None else self.noise
+    def precision(self) -> float:
+        """The distance from `change` to its nearer bound, for rounding."""
+        if self.change is None or self.bounds is None:
+            return SINGLE_SAMPLE_NOISE
+        return min(abs(self.change - bound) for bound in self.bounds)
+
+    def percent(self, share: float, sign: str = "") -> str:
+        return format_percent(share, self.precision, sign)
+
+    def loss_bounds(self) -> list[float]:
+        """Return the least and the greatest loss within `bounds`."""
+        sign = -1 if self.is_rate else 1
+        return sorted(sign * bound for bound in self.bounds or (0, 0))
+
+    def cells(self) -> list[str]:
+        """Return the figures and the remark for a table."""
+        share = self.precision / max(1, 1 + (self.change or 0))
+        before = format_figure(self.before, share * self.before)
+        after = format_figure(self.after, self.precision * self.before)
+        change = "" if self.change is None else self.percent(self.change, "+")
+        bounds = " to ".join(self.percent(bound, "+") for bound in self.bounds or ())
+        return [before, after, change, bounds, self.remark()]
 
     def remark(self) -> str:
         if self.is_ignored:
             return "not judged"
-        if self.verdict != "unknown":
-            return "" if self.verdict == "same" else self.verdict
-        if self.doubt:
-            return self.doubt
-        if self.loss_max is None:
-            return "too few rounds"
-        return f"may be {_loss_text(self.loss_max)} worse"
-
-
-def _loss_text(share: float) -> str:
-    """Format the upper bound of a loss with two digits."""
-    return format_percent(share, share / 10)
+        return {"same": "", "unknown": "undecided"}.get(self.verdict, self.verdict)
 
 
 class Comparison(Record):
@@ -155,8 +164,10 @@ class Comparison(Record):
         return [change for change in self.judged if change.verdict == verdict]
 
     def only(self, figure: str) -> Comparison:
-        """Return a copy of this comparison that has only the metrics of one kind."""
-        return self._replace(changes=[c for c in self.changes if figure_of(c.metric) == figure])
+        """Return a copy that has only the metrics of one kind, and judges them in any case."""
+        own = (one for one in self.changes if figure_of(one.metric) == figure)
+        changes = [one._replace(judged=one.judged or one.is_ignored) for one in own]
+        return self._replace(changes=changes)
 
     def by_case(self) -> dict[str, Comparison]:
         cases: dict[str, Comparison] = {}
@@ -175,23 +186,17 @@ class Comparison(Record):
         return "undecided" if self.having("unknown") else "ok"
 
     def table(self, before: str = "A", after: str = "B") -> Table:
-        rows = [["", "", before, after, "change", "noise", ""]]
-        for one in self.changes:
-            if not (one.judged or one.is_ignored):
-                continue
-            noise = one.noise_or_default * abs(one.before)
-            means = (format_figure(one.before, noise), format_figure(one.after, noise))
-            change = "" if one.change is None else one.percent(one.change, "+")
-            width = "" if one.noise is None else f"±{one.percent(one.noise)}"
-            rows.append([one.case, one.label, *means, change, width, one.remark()])
-        return Table("", rows)
+        """Return the table of the changes that count, and of those that the user has left out."""
+        rows = [["", "", before, after, "change", "95% confidence", ""]]
+        shown = (one for one in self.changes if one.judged or one.is_ignored)
+        return Table("", rows + [[one.case, one.label, *one.cells()] for one in shown])
 
     def summary(self) -> str:
         """Return the verdict and its reason, as one sentence."""
         if self.doubt:
             return f"undecided: {self.doubt}."
         if worse := self.having("worse"):
-            one = max(worse, key=lambda change: abs(change.change or 0))
+            one = max(worse, key=lambda change: change.loss_bounds()[0])
             amount = "" if one.change is None else f" by {one.percent(abs(one.change))}"
             more = f", and {plural(len(worse) - 1, 'other figure')}" if worse[1:] else ""
             return f"worse: {one.subject}{amount}{more}."
@@ -205,9 +210,9 @@ class Comparison(Record):
             return f"undecided: {one.subject}, since {one.doubt}; measure on an idle machine."
         if any(one.loss_max is None for one in unknown):
             return "undecided: too few rounds show the noise; measure with --rounds 5 or more."
-        one = max(unknown, key=lambda change: change.loss_max or 0)
+        one = max(unknown, key=lambda change: change.loss_bounds()[1])
         return (
-            f"undecided: the noise could hide a loss of {_loss_text(one.loss_max or 0)} in "
+            f"undecided: the noise could hide a loss of {one.percent(one.loss_bounds()[1])} in "
             f"{one.subject}; measure with more --rounds on an idle machine, raise --threshold, or "
             "choose other figures with --judge."
         )
@@ -238,8 +243,12 @@ def compare_reports(
 
 
 def _doubt(verdict: str, before: Report, after: Report) -> str:
-    """Return a warning if other programs left so many more cores to one of the two benchmarks that
-    this may explain the verdict "worse" or "ok". Otherwise return ""."""
+    """Return why the conditions of two benchmarks may explain the verdict, such as the load of
+    other programs. Otherwise return ""."""
+    if before.kind == "run" and len({_includes_shell(before), _includes_shell(after)}) > 1:
+        times = (case.metric("seconds") for case in (*before.cases, *after.cases))
+        if any(one and one.median < SHELL_MATTERS_SECONDS for one in times):
+            return "only one result includes the shell's start; measure both with one release"
     a, b = (report.machine.get("free_cores") for report in (before, after))
     if not isinstance(a, float) or not isinstance(b, float):
         return ""
@@ -251,6 +260,11 @@ def _doubt(verdict: str, before: Report, after: Report) -> str:
         f"other programs left {a:.2f} cores to A and {b:.2f} to B; measure both on an idle "
         "machine, or together, with `engine bench mr --against` or `engine bench run`"
     )
+
+
+def _includes_shell(report: Report) -> bool:
+    """Return whether the result of commands is from release 0.4 or 0.5, which timed the shell."""
+    return not any(case.metric("min_seconds") for case in report.cases)
 
 
 def compare_cases(
@@ -302,12 +316,24 @@ def compare_pairs(
         if pair.is_cross_check:
             levels = CROSS_CHECK_ERROR_RATE / max(1, cross_checks), ERROR_RATE
         else:
-            levels = ERROR_RATE / max(1, len(chosen) - cross_checks), pass_level
+            alarm_level = ERROR_RATE / max(1, len(chosen) - cross_checks)
+            levels = min(alarm_level, 2 * pass_level), pass_level
         change = _change(pair, *levels, threshold, paired)
         if figure_of(pair.new.key) not in figures:
             change = change._replace(judged=False, is_ignored=change.judged)
         changes.append(change)
-    return changes
+    checked = list(zip(pairs, changes, strict=True))
+    lost = {
+        (one.case, figure_of(one.metric))
+        for pair, one in checked
+        if one.verdict == "worse" and not pair.is_cross_check
+    }
+    return [  # a cross-check adds only noise to a loss that is known already
+        one._replace(judged=False, is_ignored=False)
+        if pair.is_cross_check and (one.case, figure_of(one.metric)) in lost
+        else one
+        for pair, one in checked
+    ]
 
 
 def lower_bound(samples: list[float]) -> float:
@@ -323,6 +349,11 @@ def _change(
     pair: MetricPair, alarm_level: float, pass_level: float, threshold: float, paired: bool
 ) -> Change:
     old, new = pair.old, pair.new
+    if new.is_bound:  # nothing that is too small to measure has grown measurably
+        label = f"{new.label}, at most"
+        if old.is_bound or new.median > old.median:
+            old = new = new._replace(samples=[new.median] * len(new.samples))
+        pair = pair._replace(old=old, new=(new := new._replace(label=label)))
     before, sign = fmean(_trimmed(old.samples)), -1 if new.better == "higher" else 1
     difference, bounds = _difference(pair, paired, alarm_level)
     loss, allowed = sign * difference, threshold * max(abs(before), pair.scale_min)
@@ -342,7 +373,7 @@ def _change(
         before, shift = old.overall, new.overall - old.overall - difference
         difference, bounds = difference + shift, [bound + shift for bound in bounds]
     figures = pair.case, new.key, new.label, before, before + difference
-    change = Change(*figures, None, None, verdict, None, judged, doubt)
+    change = Change(*figures, None, None, verdict, None, judged, doubt, is_rate=sign < 0)
     if not (scale := abs(before)):
         return change
     if loss_max is not None:

@@ -26,7 +26,7 @@ program of a duet (programs that share one core)."""
 SAMPLES_PER_RUN = 1000
 SAMPLES_MIN = 10
 """Minimum number of thread samples for a run. With fewer, its waiting time is estimated from its
-elapsed time and CPU time alone."""
+elapsed time, its CPU time, and the time that its first thread waited for a core."""
 
 Threads = Sequence[tuple[int, ...]]
 """A list of threads, each identified as in `system.thread_states`: by the pids from the launcher
@@ -120,7 +120,7 @@ def concurrency_of(run: Measurement, intervals: Sequence[Interval], cores: int) 
         seconds[min(len(interval.threads), cores)] += interval.end - interval.start
     idle = seconds.pop(0, 0.0)
     if len(intervals) < SAMPLES_MIN or not seconds:
-        return Concurrency(max(0.0, run.wall - run.cpu), max(1.0, run.cpu / run.wall))
+        return Concurrency(max(0.0, run.wall - run.cpu - run.queued), max(1.0, run.cpu / run.wall))
     work = sum(count * spent for count, spent in seconds.items())
     used = work / sum(seconds.values())
     # A sample can miss a thread that is just starting, but cannot make the run longer than it was.

@@ -5,11 +5,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from math import hypot
 from statistics import median
-from typing import Any
 
-from engine.bench.compare import lower_bound
-from engine.bench.results import Case, Metric, Report
+from engine.bench.compare import NOUNS, lower_bound
+from engine.bench.results import Case, Metric, Report, format_figure
 from engine.record import Record
 from engine.web.plots import Plot, Series
 
@@ -49,7 +49,7 @@ def fill_in(text: str, values: Mapping[str, str]) -> str:
 def add_growth(
     report: Report, parameter: Parameter, sizes: Sequence[int], curves: Mapping[str, Sequence[Case]]
 ) -> Report:
-    """Return the report with findings and plots on how time and memory grow with the parameter.
+    """Return the report with an answer and plots on how time and memory grow with the parameter.
 
     Each entry of `curves` has one case for each value of the parameter. If the values are not
     numbers, the input sizes in `sizes` are used as the x axis.
@@ -67,20 +67,34 @@ def add_growth(
     findings, entries = [], []
     plots = {key: Plot(f"Growth of {name}", axis, "", []) for key, name in FIGURES.items()}
     for name, cases in curves.items():
-        found = []
-        for key in FIGURES:
+        found, factors = [], []
+        for key, noun in FIGURES.items():
             metrics = [metric for index in order if (metric := cases[index].metric(key))]
+            if key == "seconds" and cases[0].metric("path_seconds"):
+                noun = NOUNS["path_seconds"]
+                metrics = [one for index in order if (one := cases[index].metric("path_seconds"))]
             factor = metrics[-1].median / (metrics[0].median or 1)
-            verdict = growth_verdict(xs, metrics, has_fixed_cost=key != "memory_mb")
-            found.append({"curve": name, "metric": key, "factor": factor, "verdict": verdict})
+            entry = {"curve": name, "metric": key, "factor": factor, "verdict": "unknown"}
+            entries.append(entry)
+            if any(metric.too_few for metric in metrics):
+                continue
+            entry["verdict"] = growth_verdict(xs, metrics, has_fixed_cost=key != "memory_mb")
+            noise = factor * hypot(
+                *(one.noise / (one.median or 1) for one in (metrics[0], metrics[-1]))
+            )
+            factors.append(f"{noun} ×{format_figure(factor, noise)}")
+            if entry["verdict"] == "superlinear":
+                found.append(noun)
             points = [(x, metric.median) for x, metric in zip(xs, metrics, strict=True)]
             plots[key].series.append(Series(name, points))
             plots[key] = plots[key]._replace(y_label=metrics[0].label)
-        findings.append(f"{span}, {name}: {_sentences(found)}")
-        entries += found
+        finding = "None is measurably faster than linear"
+        if found:
+            finding = f"Faster than linear, apart from a fixed cost: {', '.join(found)}"
+        findings.append(f"{span}, {name}: {', '.join(factors)}. {finding}.")
     return report._replace(
-        findings=[*findings, *report.findings],
-        plots=[*plots.values(), *report.plots],
+        answer=[*findings, *report.answer],
+        plots=[*(plot for plot in plots.values() if plot.series), *report.plots],
         details={**(report.details or {}), "growth": entries},
     )
 
@@ -118,16 +132,3 @@ def _number(value: str) -> float:
     if not (found := _NUMBER.fullmatch(value)):
         return -1.0
     return float(found[1]) * (1 << 10 * ("", "K", "M", "G", "T").index(found[2].upper()))
-
-
-def _sentences(entries: list[dict[str, Any]]) -> str:
-    def names(verdict: str) -> str:
-        return ", ".join(FIGURES[one["metric"]] for one in entries if one["verdict"] == verdict)
-
-    text = ", ".join(f"{FIGURES[one['metric']]} ×{one['factor']:.3g}" for one in entries) + "."
-    faster, unknown = names("superlinear"), names("unknown")
-    if faster:
-        text += f" Faster than linear, apart from a fixed cost: {faster}."
-    if unknown:
-        text += f" Perhaps faster than linear: {unknown}; give more values or more --rounds."
-    return text if faster or unknown else f"{text} None is measurably faster than linear."

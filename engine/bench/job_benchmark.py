@@ -15,7 +15,7 @@ from engine.bench.job_limits import FunctionTime, divide_time
 from engine.bench.job_runs import DEFAULT_WORKERS, JobProgram
 from engine.bench.machine import IN_MEMORY
 from engine.bench.results import Case, Metric, Report
-from engine.bench.rounds import RoundRunner, Run, find_difference
+from engine.bench.rounds import RoundRunner, Rules, Run, find_difference
 from engine.bench.run_report import cost_metrics
 from engine.bench.schedule import play_rounds
 from engine.mapreduce.units import format_bytes, plural
@@ -39,7 +39,10 @@ def with_default_run(sweep: Sweep, default: Versions, progress: Callable[[str], 
     They run once to show their choice. If it is that of the last row, they replace this row and
     take its name. With a single worker they never do, since they may run without ZeroMQ.
     """
-    for version in default:
+    for version in default[::-1]:
+        if version.cwd:  # a revision gets its data only in the warm-up
+            version.workers = default[-1].workers
+            continue
         progress(name := f"first warm-up{version.label}")
         version.find_workers(name)
     most = sweep[-1][-1]
@@ -67,18 +70,17 @@ class JobBenchmark:
         self,
         sweeps: Sequence[Sweep],
         parameter: Parameter,
-        method: str,
-        threshold: float,
+        rules: Rules,
         work: Path,
         progress: Callable[[str], None],
     ) -> None:
-        self._sweeps, self._parameter, self._threshold = sweeps, parameter, threshold
+        self._sweeps, self._parameter, self._rules = sweeps, parameter, rules
         self._groups = [versions for sweep in sweeps for versions in sweep]
         self._last, self._progress = _main_row(sweeps[-1])[-1], progress
         self._probed: Run | None = None
         self._profile: list[FunctionTime] | None = None
         self.rounds = RoundRunner(
-            self._groups, [_main_row(sweep) for sweep in sweeps], method, work, progress
+            self._groups, [_main_row(sweep) for sweep in sweeps], rules, work, progress
         )
 
     def run(self, total: int | None, *, profile: bool) -> None:
@@ -121,19 +123,31 @@ class JobBenchmark:
         if not (difference := self._difference()):
             self._note_equal_outputs(report.findings)
         if against is not None:
-            comparison = self._compare()
-            title = f"{against} (A) and {blank.settings['app']} (B)"
-            table, details = comparison.table()._replace(title=title), {"against": against}
-            report = run_report.add_comparison(report, self.rounds, comparison, table, details)
+            report = self._add_comparison(report, against)
         report = run_report.add_difference(report, difference)
         return run_report.add_conditions(report, self.rounds, blank.warnings)
 
     # --- the comparison --------------------------------------------------------------------------
 
+    def _add_comparison(self, report: Report, against: str) -> Report:
+        comparison, (old, new) = self._compare(), _main_row(self._sweeps[-1])
+        names = against, report.settings["app"]
+        title = f"{against} (A) and {names[1]} (B)"
+        if revision := self._rules.revision:
+            names, title = (
+                (against, "working tree"),
+                f"{revision.title} (A) and the working tree (B)",
+            )
+        changes = {f"B ({names[1]})": comparison.by_case()[new.case].changes}
+        prefix = f"With {new.prefix.rstrip(', ')}: " if new.prefix else ""
+        report = run_report.add_speeds(report, f"A ({against})", changes, old, prefix)
+        table, details = comparison.table()._replace(title=title), {"against": against}
+        return run_report.add_comparison(report, self.rounds, comparison, table, details)
+
     def _compare(self) -> Comparison:
-        has_duets = self.rounds.has_duets
+        has_duets, (_, threshold, figures, _) = self.rounds.has_duets, self._rules
         pairs = [pair for old, new in self._groups for pair in _pairs(old, new, has_duets)]
-        changes = compare_pairs(pairs, self._threshold, sequential=has_duets)
+        changes = compare_pairs(pairs, threshold, sequential=has_duets, figures=figures)
         warnings = []
         if difference := self._difference():
             warnings.append(f"The two versions give different results: {difference}.")
@@ -153,7 +167,7 @@ class JobBenchmark:
             return True
         has_verdict = self._compare().verdict != "undecided"
         pairs = [pair for old, new in self._groups for pair in _pairs(old, new, has_duets=True)]
-        cross_checks = compare_pairs([one for one in pairs if one.is_cross_check], self._threshold)
+        cross_checks = compare_pairs([p for p in pairs if p.is_cross_check], self._rules.threshold)
         return not has_verdict and any(change.judged for change in cross_checks)
 
     def _difference(self) -> str:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from engine.bench.job_limits import FunctionTime, read_profile, read_tasks
+from engine.bench.revision import Revision
 from engine.bench.rounds import Program, Run, RunOutput, digest_of, run_folder
 from engine.bench.stopwatch import (
     Launch,
@@ -48,6 +49,8 @@ class Row(Record):
     """Value of `--workers`, or None to leave the choice to the job."""
     work: Path
     """Folder outside which nothing is written."""
+    revision: Revision | None = None
+    """The revision in whose folder version A runs, if there is one."""
 
 
 class JobProgram(Program):
@@ -68,8 +71,9 @@ class JobProgram(Program):
         """The number of workers. Without `--workers`, `find_workers` sets it."""
         self.name_row(DEFAULT_WORKERS if self.is_default else plural(self.workers, "worker"))
         # Byte code is cached, as in any installation, but not beside the job's files.
-        self._environment = dict(os.environ)
-        if not os.environ.get("PYTHONPYCACHEPREFIX"):
+        self._environment = row.revision.environment() if row.revision else dict(os.environ)
+        self.cwd = row.revision.cwd if row.revision and name == "A" else None
+        if not self._environment.get("PYTHONPYCACHEPREFIX"):
             self._environment["PYTHONPYCACHEPREFIX"] = str(row.work / "bytecode")
         self._environment.pop("PYTHONDONTWRITEBYTECODE", None)
 
@@ -117,7 +121,9 @@ class JobProgram(Program):
         if not self.is_default or (in_duet and self.workers > 1):
             own.append(f"--workers={self.workers}")
         environment = self._environment | {PROBE_VARIABLE: f"{probe}:{folder}" if probe else ""}
-        return Launch([*_engine_command(), *own, *self._arguments], folder, environment)
+        return Launch(
+            [*_engine_command(), *own, *self._arguments], folder, environment, cwd=self.cwd
+        )
 
     def _verb(self, folder: Path) -> list[str]:
         """Return the first arguments of `engine` for one run: the verb, and the flags that direct

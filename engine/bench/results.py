@@ -26,6 +26,11 @@ def format_figure(value: float, noise: float) -> str:
     return _rounded(value, min(first, max(first - 2, _last_place(noise))))
 
 
+def format_seconds(seconds: float, noise: float) -> str:
+    scale, unit = (1, "s") if seconds >= 1 else (1000, "ms")
+    return f"{format_figure(scale * seconds, scale * noise)} {unit}"
+
+
 def format_percent(share: float, noise: float, sign: str = "") -> str:
     """Format a fraction as a percentage, without the digits that `noise`, also a fraction, makes
     meaningless. With the `sign` "+", a positive one has its sign too."""
@@ -61,6 +66,8 @@ class Metric(Record):
     only the JSON has it."""
     is_bound: bool = False
     """True if the figure is only an upper bound, since the quantity is too small to measure."""
+    is_shown: bool = True
+    """False if only the JSON has the metric."""
 
     @property
     def median(self) -> float:
@@ -139,6 +146,16 @@ class Report(Record):
     """Extra top-level fields that appear only in the JSON output."""
     answer: Sequence[str] = ()
     """The sentences that come before everything else: the main result, and then the verdict."""
+    bars: Bars | None = None
+    """The plot that shows the answer."""
+
+
+class Bars(Record):
+    """A bar chart of the times of several versions. Each bar has a name, and its seconds followed
+    by their lower and upper bound if they are known."""
+
+    title: str
+    seconds: Sequence[tuple[str, Sequence[float]]]
 
 
 class Table(Record):
@@ -153,10 +170,11 @@ def tables_of(report: Report) -> list[Table]:
     in one table, followed by `report.tables`."""
     tables: list[Table] = []
     for case in report.cases:
-        headings = ["", *(metric.label for metric in case.metrics), ""]
+        metrics = [metric for metric in case.metrics if metric.is_shown]
+        headings = ["", *(metric.label for metric in metrics), ""]
         if not tables or tables[-1].rows[0] != headings:
             tables.append(Table("", [headings]))
-        tables[-1].rows.append([case.name, *(metric.text() for metric in case.metrics), case.note])
+        tables[-1].rows.append([case.name, *(metric.text() for metric in metrics), case.note])
     return [*tables, *report.tables]
 
 
@@ -195,6 +213,7 @@ def _case_json(case: Case) -> dict[str, Any]:
             "median": metric.value,
             "overall": metric.overall,
             "too_few": metric.too_few,
+            "is_bound": metric.is_bound,
             "spread": metric.spread,
             "samples": metric.samples,
             "better": metric.better,
@@ -237,6 +256,6 @@ def _parse_case(case: dict[str, Any]) -> Case:
             raise ValueError(key)
         if metric["better"] not in ("higher", "lower", ""):
             raise ValueError(key)
-        label, too_few = str(metric["label"]), bool(metric.get("too_few"))
-        metrics.append(Metric(key, label, samples, metric["better"], overall, too_few))
+        label, marks = str(metric["label"]), map(bool, map(metric.get, ("too_few", "is_bound")))
+        metrics.append(Metric(key, label, samples, metric["better"], overall, *marks))
     return Case(str(case["name"]), metrics)

@@ -8,18 +8,23 @@ from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from hashlib import file_digest
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from engine.bench.conflicts import Footprint, find_conflict
-from engine.bench.critical_path import Interval, ThreadSampler
+from engine.bench.compare import FIGURES
+from engine.bench.conflicts import WarmUp, find_conflict
+from engine.bench.critical_path import SAMPLE_SECONDS, SAMPLES_MIN, Interval, ThreadSampler
+from engine.bench.footprint import Footprint, read_footprint, traced_command
 from engine.bench.job_limits import TaskTime
+from engine.bench.revision import Revision
+from engine.bench.revision_check import check_sides, uses_a_change
 from engine.bench.stopwatch import (
     Launch,
+    Launchers,
     Measurement,
     TreeSample,
     TreeSampler,
@@ -36,6 +41,22 @@ from engine.runtime.system import CAN_PIN, can_watch_threads
 HANG_SECONDS, HANG_FACTOR = 60, 10
 """Timeout for programs that run at the same time on one core: `HANG_SECONDS`, plus `HANG_FACTOR`
 times the total time of their warm-up runs."""
+SHORT_SECONDS = SAMPLES_MIN * SAMPLE_SECONDS
+"""A program whose last run was shorter is not sampled, which would disturb it and show nothing."""
+QUICK_ROUND_SECONDS, QUICK_ROUNDS_SHOWN = 0.2, 50
+"""Of rounds that are shorter than this, only one in this many is shown as progress."""
+
+
+class Rules(Record):
+    """The user's choices for a comparison."""
+
+    method: str = "auto"
+    """Either "turns" (versions run one after the other), "duet" (they also run at the same time on
+    one core), or "auto" for duets where they are possible."""
+    threshold: float = 0.05
+    figures: Collection[str] = FIGURES
+    revision: Revision | None = None
+    """The revision in whose folder each baseline runs, if there is one."""
 
 
 class RunOutput(Record):
@@ -80,15 +101,19 @@ class Program(ABC):
         self.warm_ups: list[Run] = []
         self.turns: list[Run] = []
         self.duets: list[Run] = []
+        self.is_short = self.has_compiled = False
 
     @property
     def runs(self) -> list[Run]:
         return [*self.warm_ups, *self.turns, *self.duets]
 
+    def set_up(self, folder: Path, measure: Callable[[Launch], Measurement]) -> None:  # noqa: B027
+        """Run the user's preparation for one run in the empty `folder`, through `measure`."""
+
     @abstractmethod
     def prepare(self, folder: Path, in_duet: bool) -> Launch:
-        """Prepare one run in the empty `folder`, and return the command to launch. `in_duet` is
-        true if it will share one core with another version."""
+        """Return the command to launch for one run in `folder`. `in_duet` is true if it will share
+        one core with another version."""
 
     @abstractmethod
     def read_output(self, name: str, folder: Path, measurement: Measurement) -> RunOutput:
@@ -99,28 +124,29 @@ class RoundRunner:
     """Runs the rounds of a benchmark. Each group lists the program versions to compare, the
     baseline first.
 
-    `method` is "turns" (versions run one after the other), "duet" (they also run at the same time
-    on one core), or "auto" for duets where they are possible. Only the groups in `duet_groups` run
-    as duets. Nothing is written outside `work`.
+    Only the groups in `duet_groups` run as duets. Nothing is written outside `work`.
     """
 
     def __init__(
         self,
         groups: Sequence[Sequence[Program]],
         duet_groups: Sequence[Sequence[Program]],
-        method: str,
+        rules: Rules,
         work: Path,
         progress: Callable[[str], None],
     ) -> None:
-        self.groups, self.finished = groups, 0
+        self.groups, self.finished, self.revision = groups, 0, rules.revision
+        self.uses_a_change = True
+        """False if both sides of a comparison with a revision have read only equal files."""
         self.interruption: KeyboardInterrupt | None = None
         self.obstacle = ""
         """Why the versions cannot run at the same time and so run only one after the other, worded
         to follow "because"; "" if nothing prevents it."""
         self._duet_groups = [group for group in duet_groups if len(group) > 1]
-        self._method, self._work, self._progress = method, work, progress
+        self._compared_groups, self._launchers = self._duet_groups, Launchers()
+        self._method, self._work, self._progress = rules.method, work, progress
         self._round_seconds = 0.0
-        if method == "turns":
+        if rules.method == "turns":
             self._end_duets("--method asks for that")
         elif not CAN_PIN or not can_watch_threads():
             self._end_duets("this system cannot pin processes to a core and watch their threads")
@@ -139,7 +165,8 @@ class RoundRunner:
         """Return a context that catches Ctrl-C and stores it in `interruption`, so that the
         finished rounds can be reported. If no round has finished yet, Ctrl-C is raised as usual."""
         try:
-            yield
+            with self._launchers:
+                yield
         except KeyboardInterrupt as interruption:
             if not self.turns:
                 raise
@@ -148,18 +175,64 @@ class RoundRunner:
     def warm_up(self) -> None:
         """Run each program once without counting the run.
 
-        With the method "auto", also check whether the programs conflict, for example over a file or
-        a port. If they do, later rounds never run them at the same time.
+        With the method "auto", compared programs are traced to find out whether they conflict, for
+        example over a file or a server. If they do, they never run at the same time. With a
+        revision, raises UsageError unless each side has run its own code.
         """
-        for group in self.groups[::-1]:
-            is_checked = self._method == "auto" and group in self._duet_groups
-            footprints: dict[str, Footprint] = {}
-            for program in group:
-                run = self._run_alone(program, "warm-up", "", footprints if is_checked else None)
-                program.warm_ups.append(run)
-                self._round_seconds += run.measurement.wall
-            if conflict := find_conflict(footprints):
-                self._end_duets(conflict)
+        old = new = Footprint()
+        for group in sorted(self.groups, key=lambda one: one in self._compared_groups)[::-1]:
+            seeks_conflict = self._method == "auto" and group in self._duet_groups
+            if not seeks_conflict and not (self.revision and group in self._compared_groups):
+                for program in group:
+                    program.warm_ups.append(self._run_alone(program, "warm-up", ""))
+                continue
+            warm_ups: dict[str, WarmUp] = {}
+            if self.revision:
+                new = new.joined((last := self._trace(group[1])).whole)
+                self.revision.supply(last.whole, group[1].paths)
+                old = old.joined((first := self._trace(group[0])).whole)
+                warm_ups = {group[0].name: first, group[1].name: last}
+            else:
+                warm_ups = {program.name: self._trace(program) for program in group}
+            tree = str(self.revision.tree) if self.revision else None
+            if seeks_conflict and (found := find_conflict(warm_ups, self._work.resolve(), tree)):
+                self._end_duets(found)
+        if self.revision:
+            check_sides(self.revision, old, new)
+            self.uses_a_change = uses_a_change(self.revision, old, new)
+        runs = (program.warm_ups[0] for group in self.groups for program in group)
+        self._round_seconds = sum(run.measurement.wall for run in runs)
+
+    def _trace(self, program: Program) -> WarmUp:
+        """Warm a program up under the tracer, and return what it has used."""
+        name, footprints = f"warm-up{program.label}", [Footprint()]
+        self._progress(name)
+
+        def measure(launch: Launch) -> Measurement:
+            result = launch.folder / f"footprint-{len(footprints)}"
+            command = traced_command(launch.command, result)
+            cost = self._measure(launch._replace(command=command, is_shell=False))
+            footprints.append(found := read_footprint(result))
+            return cost._replace(cpu=found.cpu, code=found.code)
+
+        try:
+            with run_folder(self._work) as folder:
+                program.set_up(folder, measure)
+                preparation, launch = footprints[-1], program.prepare(folder, in_duet=False)
+                cost = measure(launch._replace(watches=[TreeSampler(proportional=True)]))
+                run = Run(name, cost, program.read_output(name, folder, cost), [], [])
+        except EngineError:
+            if not (preparation := footprints[-1]).gap:
+                raise
+            run = self._run_alone(program, "warm-up", "")  # the tracer may be the cause
+        program.warm_ups.append(run)
+        program.has_compiled = footprints[-1].has_compiled
+        return WarmUp(
+            preparation, footprints[-1], max(run.measurement.tree, run.measurement.largest)
+        )
+
+    def _measure(self, launch: Launch) -> Measurement:
+        return measure_alone(launch, launchers=self._launchers)
 
     def play(self, total: int | None, *, with_turns: bool = True) -> None:
         """Run one more round. Its runs are recorded only after all of them have ended.
@@ -187,28 +260,23 @@ class RoundRunner:
         self.finished = self.finished + 1 if self.has_duets else self.turns
         self._round_seconds = time.monotonic() - begin
 
-    def _run_alone(
-        self,
-        program: Program,
-        purpose: str,
-        left: str,
-        footprints: dict[str, Footprint] | None = None,
-    ) -> Run:
-        """Run and measure one program by itself, on all cores. If `footprints` is given, record
-        there which files and ports the program has used."""
+    def _show(self, text: str) -> None:
+        is_quick = self.finished >= 2 and self._round_seconds < QUICK_ROUND_SECONDS
+        if not is_quick or (self.finished + 1) % QUICK_ROUNDS_SHOWN == 0:
+            self._progress(text)
+
+    def _run_alone(self, program: Program, purpose: str, left: str) -> Run:
+        """Run and measure one program by itself, on all cores."""
         name = purpose + program.label
-        self._progress(name + left)
+        self._show(name + left)
         memory, threads = TreeSampler(proportional=True), ThreadSampler(in_duet=False)
         watches: list[Watch] = [memory, threads] if program.samples_threads else [memory]
         with run_folder(self._work) as folder:
+            program.set_up(folder, self._measure)
             launch = program.prepare(folder, in_duet=False)
-            if footprints is not None:
-                footprints[program.name] = Footprint(program.paths, str(self._work))
-                watches.append(footprints[program.name])
-            cost = measure_alone(launch._replace(watches=watches))
-            if footprints is not None:
-                footprints[program.name].finish(max(cost.tree, cost.largest))
+            cost = self._measure(launch._replace(watches=() if program.is_short else watches))
             output = program.read_output(name, folder, cost)
+        program.is_short = cost.wall - cost.queued < SHORT_SECONDS
         return Run(name, cost, output, memory.samples, threads.intervals(cost))
 
     def _play_duets(self, purpose: str, left: str) -> dict[Program, Run]:
@@ -220,7 +288,7 @@ class RoundRunner:
         """
         runs: dict[Program, Run] = {}
         for group in self._duet_groups:
-            self._progress(f"{purpose}, duet{left}")
+            self._show(f"{purpose}, duet{left}")
             try:
                 runs.update(zip(group, self._duet(group, purpose), strict=True))
             except EngineError as error:
@@ -240,10 +308,11 @@ class RoundRunner:
         samplers, launches, runs = [ThreadSampler(in_duet=True) for _ in group], [], []
         with ExitStack() as stack:
             for program, sampler in zip(group, samplers, strict=True):
-                launch = program.prepare(stack.enter_context(run_folder(self._work)), in_duet=True)
+                program.set_up(folder := stack.enter_context(run_folder(self._work)), self._measure)
+                launch = program.prepare(folder, in_duet=True)
                 watches = [] if program.samples_threads else [sampler]
                 launches.append(launch._replace(watches=watches))
-            costs = measure_duet(launches, self.finished, timeout)
+            costs = measure_duet(launches, self.finished, timeout, self._launchers)
             for program, launch, sampler, cost in zip(
                 group, launches, samplers, costs, strict=True
             ):

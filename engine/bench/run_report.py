@@ -3,22 +3,25 @@ reports."""
 
 from __future__ import annotations
 
-import os
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from statistics import median
 from typing import Any
 
-from engine.bench.compare import Comparison, MetricPair
+from engine.bench.answers import speed_answer, speed_change
+from engine.bench.compare import Change, Comparison, MetricPair
 from engine.bench.machine import BUSY_SHARE
 from engine.bench.results import Metric, Report, Table
-from engine.bench.rounds import RoundRunner, Run
+from engine.bench.rounds import Program, RoundRunner, Run
 from engine.bench.stopwatch import Measurement, ProcessSample
 from engine.mapreduce.units import plural
+from engine.runtime.system import allowed_cores
 from engine.web.plots import Plot, Series
 
 MB = 1e6
+LAUNCHER_MARGIN = 1 << 19
+"""Bytes by which the kernel's figures for the same peak memory may differ."""
 CPU_WINDOW_SECONDS = 0.1
 """Time over which a plot averages CPU time, which the kernel reports in ticks of 10 ms."""
 PLOTTED_PROCESSES = 17
@@ -27,21 +30,26 @@ CPU_SHARE_MIN = 0.1
 """Lower bound, as a share of the elapsed time, for the CPU time of which the regression threshold
 is a fraction. Otherwise a program that mostly waits could count as slower because of a few
 microseconds."""
+STRETCH = 1.1
+"""Runs that take this many times their critical path count as stretched by other programs."""
 
 
 def cost_metrics(runs: Sequence[Run]) -> list[Metric]:
     """Return three metrics of these runs: CPU time, peak memory of all processes together, and peak
     memory of the largest process."""
     costs = [run.measurement for run in runs]
+    peaks, largest = [_peak_memory(one) / MB for one in costs], [one.largest / MB for one in costs]
+    is_bound = median(cost.largest - cost.inherited for cost in costs) <= LAUNCHER_MARGIN
+    is_sampled = median(cost.tree for cost in costs) > 0
     return [
         Metric("cpu_seconds", "CPU s", [cost.cpu for cost in costs], "lower"),
-        Metric("memory_mb", "peak MB", [_peak_memory(cost) / MB for cost in costs]),
-        Metric("largest_mb", "largest process MB", [cost.largest / MB for cost in costs], "lower"),
+        Metric("memory_mb", "peak MB", peaks, too_few=is_bound and not is_sampled),
+        Metric("largest_mb", "largest process MB", largest, "lower", is_bound=is_bound),
     ]
 
 
 def _peak_memory(cost: Measurement) -> int:
-    if cost.tree and cost.largest <= cost.inherited:
+    if cost.tree and cost.largest <= cost.inherited + LAUNCHER_MARGIN:
         return cost.tree
     return max(cost.tree, cost.largest)
 
@@ -52,11 +60,16 @@ def speeds_of(runs: Sequence[Run]) -> list[float]:
 
 
 def path_metric(seconds: list[float]) -> Metric:
-    return Metric("path_seconds", "critical path s", seconds, "lower")
+    return Metric("path_seconds", "idle machine s", seconds, "lower")
 
 
-def cpu_pair(case: str, old: Metric, new: Metric, old_time: Metric) -> MetricPair:
-    return MetricPair(case, old, new, scale_min=CPU_SHARE_MIN * old_time.median)
+def cpu_pair(case: str, old: Program, new: Program) -> MetricPair:
+    """Return the CPU times of two versions: those of the duets, if there are any."""
+    before, after = (cost_metrics(one.duets or one.turns)[0] for one in (old, new))
+    if new.duets:
+        after = after._replace(label="CPU s in duets")
+    elapsed = median(run.measurement.wall - run.measurement.queued for run in old.turns)
+    return MetricPair(case, before, after, scale_min=CPU_SHARE_MIN * elapsed)
 
 
 # --- additions to a report -----------------------------------------------------------------------
@@ -70,14 +83,14 @@ def add_conditions(report: Report, rounds: RoundRunner, busy: list[str]) -> Repo
     """
     costs = [run.measurement for group in rounds.groups for one in group for run in one.turns]
     used = [cost.foreign for cost in costs if cost.foreign is not None]
-    cores, warnings = os.cpu_count() or 1, list(busy)
+    cores, warnings = len(allowed_cores()), list(busy)
     if not busy and used and median(used) >= BUSY_SHARE * cores:
         warnings.append(
             f"The machine was busy: other programs used {median(used):.1f} cores during the "
             "rounds; measure again when it is idle."
         )
     if warnings and rounds.has_duets:
-        warnings = ["The machine is busy, which stretches the times of the runs in turns."]
+        warnings = ["The machine is busy, which stretches the measured times."]
     if rounds.interruption:
         finished = plural(rounds.finished, "finished round")
         warnings.append(f"Interrupted: the figures are from {finished}.")
@@ -87,6 +100,28 @@ def add_conditions(report: Report, rounds: RoundRunner, busy: list[str]) -> Repo
         warnings=[*warnings, *report.warnings],
         details={**(report.details or {}), "interrupted": rounds.interruption is not None},
     )
+
+
+def add_speeds(
+    report: Report,
+    first: str,
+    others: Mapping[str, Sequence[Change]],
+    baseline: Program,
+    prefix: str = "",
+) -> Report:
+    """Return the report with the answer which version is faster. `others` has the changes of each
+    version against `first`, the name of `baseline`. The report's answer becomes a finding."""
+    seconds = median(run.measurement.wall for run in baseline.turns)
+    changes = (change for own in others.values() for change in own)
+    path = next((change.before for change in changes if change.metric == "path_seconds"), seconds)
+    is_busy = seconds > STRETCH * path
+    chosen = {name: speed_change(own, is_busy=is_busy) for name, own in others.items()}
+    is_estimate = any(change.metric == "path_seconds" for change in chosen.values())
+    sentences, bars = speed_answer(first, chosen, path if is_estimate else seconds)
+    if is_busy and is_estimate:
+        prefix += "Estimated for an idle machine: "
+    sentences[0] = prefix + sentences[0]
+    return report._replace(answer=sentences, findings=[*report.answer, *report.findings], bars=bars)
 
 
 def add_comparison(
@@ -111,8 +146,13 @@ def add_comparison(
             "than the variation of the machine's speed."
         )
     details = details | {"method": method, "reason": rounds.obstacle, "rounds": rounds.finished}
+    answer = [*report.answer, comparison.summary()]
+    if revision := rounds.revision:
+        details |= {"commit": revision.commit}
+        if not rounds.uses_a_change:
+            answer.append(f"No file that was read differs from {revision.name}.")
     return report._replace(
-        answer=[*report.answer, comparison.summary()],
+        answer=answer,
         findings=[*report.findings, explanation],
         warnings=[*comparison.warnings, *report.warnings],
         tables=(*report.tables, table._replace(title=title)),
@@ -165,7 +205,7 @@ def process_plots(run: Run, subject: str) -> list[Plot]:
         name = f"{history[-1][1].name.strip()} {pid}"
         memory.append(Series(name, [(at, round(one.resident / MB, 1)) for at, one in history]))
         cpu.append(Series(name, _cores_used([(at, one.cpu) for at, one in history], window)))
-    plots = [Plot(f"Memory of {subject}", "seconds", "MB", memory)]
+    plots = [Plot(f"Memory of {subject}", "seconds", "MB", memory)] if histories else []
     if any(series.points for series in cpu):
         plots.append(Plot(f"CPU of {subject}", "seconds", "cores", cpu))
     return plots

@@ -10,9 +10,12 @@ from engine.bench.rounds import RoundRunner
 
 PLAIN_ROUNDS = 5
 COMPARED_ROUNDS = 10
-"""Number of rounds when versions are compared by running them one after the other. Such runs vary
-too much to stop early: testing them repeatedly would often raise a false alarm."""
-LOOKS = (4, 6, 8, 10, 12, 16, 32, 64, 128)
+"""Least number of rounds when versions are compared by running them one after the other. Such runs
+vary too much to stop early: testing them repeatedly would often raise a false alarm."""
+PLAIN_SECONDS, COMPARED_SECONDS = 2, 6
+"""Time that is filled with further rounds if the least number takes less. A comparison that can
+stop early runs for at least the first."""
+LOOKS = (4, 6, 8, 10, 12, 16, 24, 32, 48, 64, 96, 128, 160, 200, 250, 320, 400, 500, 640, 800, 1000)
 """The numbers of rounds after which a comparison is tested for a verdict, if its versions run at
 the same time on one core. They are even, so that each version has been started first equally often.
 """
@@ -31,16 +34,22 @@ def play_rounds(
 
     If `total` is None and the compared versions run at the same time on one core, rounds are added
     until `is_decided` returns True or a limit is reached. Any other benchmark without a `total`
-    runs a default number of rounds.
+    runs a least number of rounds, and more if they are quick.
     """
     rounds.warm_up()
     begin = time.monotonic()
     while total is None and rounds.has_duets:
         if rounds.finished in LOOKS:
-            is_late = time.monotonic() - begin > GIVE_UP_SECONDS
-            if is_decided() or rounds.finished >= (GIVE_UP_ROUNDS if is_late else LOOKS[-1]):
+            elapsed = time.monotonic() - begin
+            if rounds.finished >= (GIVE_UP_ROUNDS if elapsed > GIVE_UP_SECONDS else LOOKS[-1]):
+                return
+            if elapsed >= PLAIN_SECONDS and is_decided():
                 return
         rounds.play(None, with_turns=needs_turns())
-    total = total or (COMPARED_ROUNDS if len(rounds.groups[0]) > 1 else PLAIN_ROUNDS)
-    while rounds.finished < total:
-        rounds.play(total)
+    is_compared = len(rounds.groups[0]) > 1
+    least = total or (COMPARED_ROUNDS if is_compared else PLAIN_ROUNDS)
+    end = begin if total else begin + (COMPARED_SECONDS if is_compared else PLAIN_SECONDS)
+    while rounds.finished < least:
+        rounds.play(least)
+    while rounds.finished < LOOKS[-1] and time.monotonic() < end:
+        rounds.play(None)

@@ -104,7 +104,7 @@ def kill_children(group: int) -> int:
     return len(children)
 
 
-class Run:
+class Child:
     """One run of a command. It is started while signals are blocked."""
 
     def __init__(self, request: dict[str, Any]) -> None:
@@ -208,7 +208,7 @@ def main() -> None:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, INTERRUPTS)
         request = json.loads(requests.get())
         signal.pthread_sigmask(signal.SIG_BLOCK, INTERRUPTS)
-        run = Run(request)
+        run = Child(request)
         signal.signal(signal.SIGALRM, run.expire)
         for number in caught:
             signal.signal(number, run.interrupt)

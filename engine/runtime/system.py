@@ -490,12 +490,6 @@ def can_watch_threads() -> bool:
     return has_statistics and os.path.exists("/proc/thread-self/children")
 
 
-def holds_write_lock(pid: int, fd: int) -> bool:
-    """Return whether the process `pid` holds an exclusive file lock through its descriptor `fd`.
-    Always False on macOS."""
-    return b" WRITE " in _read(f"/proc/{pid}/fdinfo/{fd}")
-
-
 def read_usage(pid: int) -> tuple[float, int, int] | None:
     """Return (CPU seconds, resident bytes, peak resident bytes) of a process, or None if it has
     ended.

@@ -14,8 +14,7 @@ import psutil
 import pytest
 from support import WATCHDOG, engine, eventually, is_running, status_after
 
-from engine.bench import conflicts, rounds
-from engine.bench.conflicts import Footprint, find_conflict
+from engine.bench import conflicts, rounds, schedule
 from engine.bench.critical_path import ThreadSampler
 from engine.bench.stopwatch import TreeSampler, measure
 from engine.runtime.system import can_watch_threads, usable_cores
@@ -63,11 +62,10 @@ def test_whole_tree_is_measured(folder):
 
 
 def test_each_run_has_its_preparation_and_an_empty_folder(folder):
-    prepare = '[ -z "$(ls {dir})" ]; echo text > {dir}/in; echo {dir} >> folders'
+    prepare = '[ -z "$(ls {dir})" ]; mkdir -p {dir}/a/b; echo text > {dir}/in 2> /dev/null'
     command = 'dir=x; [ ${dir} = x ]; rm "$ENGINE_BENCH_DIR/in"; mkdir -m 0 {dir}/closed'
     result = bench(command, command, "--prepare", prepare, "--input={dir}/in", code=UNDECIDED)
     assert (result["comparison"]["method"], result["settings"]["bytes"]) == ("duet", 5)
-    assert len(set((folder / "folders").read_text().splitlines())) == 6
 
 
 def test_duet_runs_all_commands_at_once_on_one_core(folder):
@@ -109,7 +107,13 @@ def test_command_that_only_waits_longer_is_never_ok():
         ("true --input missing", 3, "--input missing does not exist"),
         ("true --input /dev/stdin", 2, "only once"),
         ("' '", 2, "is empty"),
+        ("if", 70, "syntax error"),
         ("true --threshold 3", 2, "give two commands"),
+        ("true --judge cpu", 2, "give two commands"),
+        ("true true --judge disk", 2, "not one of cpu, elapsed, memory"),
+        ("true --build make", 2, "--build is for a revision"),
+        ("true true --against main", 2, "give only one"),
+        ("true --against main", 2, "not a git repository"),
         ("true true --name a", 2, "a different --name"),
         ("true --prepare a --prepare b", 2, "once for each"),
         ("true --parameter n=1,2", 2, "write {n} where"),
@@ -121,6 +125,36 @@ def test_failure_is_one_sentence_and_no_result(arguments, code, text):
     assert (ran.code, ran.out) == (code, "")
     assert text in ran.err.splitlines()[-1]
     assert not os.path.exists("bench-run.html")
+
+
+def test_short_command_gets_more_rounds_and_its_minimum(monkeypatch, capsys):
+    monkeypatch.setattr(schedule, "PLAIN_SECONDS", WATCHDOG)
+    monkeypatch.setattr(schedule, "LOOKS", (60,))
+    assert main(["bench", "run", "true", "--json", "--scratch=."]) == 0
+    result = json.loads(capsys.readouterr().out)
+    metrics = result["cases"][0]["metrics"]
+    assert len(metrics["seconds"]["samples"]) == 60
+    assert metrics["min_seconds"]["median"] == min(metrics["seconds"]["samples"])
+    assert metrics["largest_mb"]["is_bound"]
+    assert "the fastest of 60 runs took" in result["findings"][0]
+
+
+def test_start_of_the_shell_is_left_out(folder, monkeypatch):
+    (folder / "start").write_text("while ((i++ < 100000)); do :; done")
+    inside = bench(". ./start")["cases"][0]["metrics"]["cpu_seconds"]["median"]
+    monkeypatch.setenv("BASH_ENV", str(folder / "start"))
+    assert bench("true")["cases"][0]["metrics"]["cpu_seconds"]["median"] < inside / 10
+
+
+def test_only_the_chosen_figures_decide():
+    commands = python("pass"), python("b'x' * 10**8")
+    assert bench(*commands, "--judge=memory", count=2, code=1)["comparison"]["verdict"] == "worse"
+    flags = "--judge=memory", "--rounds=2", "--no-html"
+    ran = engine("bench", "run", "true", "sleep 0.2", *flags)
+    assert (ran.code, "not judged" in ran.out) == (0, True)
+    assert ran.out.splitlines()[1].startswith(
+        "ok: nothing is worse by more than the threshold, judging only memory"
+    )
 
 
 def test_pipeline_may_end_with_head():
@@ -158,7 +192,8 @@ def test_markdown_keeps_commands_as_text_and_results_compare():
     command = "true | true # <b> `x` [a](http://b) \x1b\n"
     out = engine("bench", "run", command, "--rounds=1", "--markdown").out
     assert r"| A | true \| true \# \<b\> \`x\` \[a\](http\://b) \\x1b\\n |" in out.splitlines()
-    assert "|  | seconds | CPU s |" in out
+    assert out.startswith("A takes ")
+    assert "|  | seconds | min s |" in out
     Path("a.json").write_text(json.dumps(bench("true")))
     assert "\n| A | CPU s | " in engine("bench", "compare", "a.json", "a.json", "--markdown").out
 
@@ -171,6 +206,8 @@ def test_markdown_keeps_commands_as_text_and_results_compare():
     [
         ("echo a > out", "echo b > out", "share the file"),
         ("echo a > ../out", "cat ../out", "share the file"),
+        ("flock ../lock true", "flock ../lock true", "share the file"),
+        ("mkdir ../d; rm -r ../d", "cat ../d/file || true", "share the file"),
         ("true", f"if {IN_DUET}; then exit 9; fi", "a duet failed"),
         ("env -i nproc", "env -i nproc", "differs between the warm-up (A) and the duet"),
     ],
@@ -180,6 +217,67 @@ def test_conflict_leads_to_turns(first, second, reason):
     result = bench(first, second, *flags, code=UNDECIDED)
     assert result["comparison"]["method"] == "turns"
     assert any(reason in text and "cannot see" in text for text in result["findings"])
+
+
+def test_preparation_that_switches_the_version_never_measures_one_twice(folder):
+    for name, size in (("old", 1), ("new", 10**8)):
+        (folder / name).write_text(f"b'x' * {size}")
+    command = f"{sys.executable} -IS ../current"
+    switches = [f"--prepare=cp {name} ../current" for name in ("old", "new")]
+    comparison = bench(command, command, *switches, "--judge=memory", count=3, code=1)["comparison"]
+    assert comparison["reason"] == f"the preparation of A changes the file {folder.parent}/current"
+
+
+@pytest.mark.parametrize("in_preparation", [False, True])
+@pytest.mark.parametrize("family", ["AF_INET", "AF_UNIX"])
+@pytest.mark.parametrize("kind", ["SOCK_STREAM", "SOCK_DGRAM"])
+def test_brief_use_of_a_server_leads_to_turns(family, kind, in_preparation):
+    with socket.socket(getattr(socket, family), getattr(socket, kind)) as server:
+        server.bind(("127.0.0.1", 0) if family == "AF_INET" else "../socket")
+        use = "sendto(b'x', "
+        if kind == "SOCK_STREAM":
+            server.listen(8)
+            use = "connect("
+        client = python(
+            f"from socket import *; socket({family}, {kind}).{use}{server.getsockname()!r})"
+        )
+        arguments = ["true", f"--prepare={client}"] if in_preparation else [client]
+        reason = bench("true", *arguments, code=UNDECIDED)["comparison"]["reason"]
+    assert "uses a server that it did not start" in reason
+
+
+def test_own_server_allows_duets_unless_both_need_its_port():
+    code = "from socket import *; s = create_server({}, reuse_port=True)\n"
+    code += "socket().connect(s.getsockname())"
+    anywhere = python(code.format(("127.0.0.1", 0)))
+    assert bench(anywhere, anywhere, code=UNDECIDED)["comparison"]["method"] == "duet"
+    with socket.socket() as reserved:
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        reserved.bind(("127.0.0.1", 0))
+        fixed, port = python(code.format(reserved.getsockname())), reserved.getsockname()[1]
+        reason = bench(fixed, fixed, code=UNDECIDED)["comparison"]["reason"]
+    assert reason == f"A and B share the port {port}"
+
+
+def test_log_byte_code_and_temporary_files_are_not_shared(folder):
+    (folder / "module.py").write_text("import tempfile; tempfile.TemporaryFile()")
+    command = f"echo > /dev/stderr; env -i {sys.executable} -Sc 'import module' > /dev/null"
+    arguments = "bench", "run", command, command, "--rounds=1"
+    with open("log", "w") as log:
+        subprocess.run(
+            [sys.executable, "-m", "engine_cmd.main", *arguments],
+            stdout=log,
+            stderr=log,
+            check=False,
+        )
+    assert "Method: duets" in Path("log").read_text()
+    assert (folder / "__pycache__").exists()
+
+
+def test_command_that_fails_under_the_tracer_runs_in_turns():
+    debugger = python("import ctypes, os; os._exit(-ctypes.CDLL(None).ptrace(0, 0, 0, 0))")
+    reason = bench("true", debugger, code=UNDECIDED)["comparison"]["reason"]
+    assert reason == "the files of B cannot be seen (it traces processes itself)"
 
 
 def reason_in_this_process(capsys, *commands):
@@ -211,22 +309,6 @@ def watch_until(code, watch, is_seen):
 
     command = [sys.executable, "-c", f"{code}\nimport signal; signal.pause()"]
     return measure(command, Path.cwd(), os.environ, watch=step)
-
-
-def test_port_and_lock_are_found_before_any_duet(folder, tmp_path):
-    (tmp_path / "lock").touch()
-    with socket.socket() as reserved:
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        reserved.bind(("127.0.0.1", 0))
-        address, footprint = reserved.getsockname(), Footprint([], str(folder))
-        code = (
-            f"import fcntl, socket; server = socket.create_server({address}, reuse_port=True)\n"
-            "lock = open('../lock'); fcntl.flock(lock, fcntl.LOCK_EX)"
-        )
-        expected = {f"the port {address[1]}", f"the file {tmp_path / 'lock'}"}
-        watch_until(code, footprint, lambda: footprint.exclusive >= expected)
-    assert find_conflict({"A": footprint, "B": footprint}).startswith("A and B share")
-    assert find_conflict({"A": footprint, "B": Footprint([], str(folder))}) == ""
 
 
 # --- samples -------------------------------------------------------------------------------------
@@ -299,5 +381,5 @@ def test_signal_in_a_duet_leaves_no_process(folder, tmp_path, number):
         shutil.rmtree(*(tmp_path / "tmp dir").glob(".engine-result-*"))
     else:
         assert process.returncode == status_after(number)
-        assert out.startswith("2 commands, 1 round\n")
+        assert "\n2 commands, 1 round\n" in out
         assert "Interrupted: the figures are from 1 finished round." in err

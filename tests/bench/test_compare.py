@@ -20,7 +20,7 @@ from engine_cmd.main import main
 
 def report(speeds, *, kind="mr", case="2 workers", latencies=(1, 1), **settings):
     metrics = [
-        Metric("speed", "MB/s", list(speeds), "higher"),
+        Metric("mb_per_second", "MB/s", list(speeds), "higher"),
         Metric("p99", "p99 ms", list(latencies), "lower"),
         Metric("derived", "speed-up", list(speeds)),
     ]
@@ -61,8 +61,10 @@ def test_only_a_change_beyond_noise_and_threshold_counts(compare, after, flags, 
 
 def test_table_shows_change_and_noise(compare):
     _, out, err = compare(report([100, 101, 99], size=1), report([70, 71, 69], size=2))
-    assert out.splitlines()[1].split()[2:] == ["MB/s", "100", "70", "-30%", "±3%", "worse"]
-    assert out.endswith("worse: MB/s (2 workers) by 30%.\n")
+    answer, verdict, _, _, row, _ = out.splitlines()
+    assert answer == "A is 1.43 times as fast as B; with 95% confidence, 1.37 to 1.49 times."
+    assert verdict == "worse: MB/s (2 workers) by 30%."
+    assert " ".join(row.split()[2:]) == "MB/s 100 70 -30% -33% to -27% worse"
     assert err == "engine: warning: size differs: 1 in A, 2 in B.\n"
 
 
@@ -106,7 +108,43 @@ def test_verdict_that_other_load_explains_is_undecided(compare, speed, free_core
 
 def test_noise_that_could_hide_a_loss_is_named_with_advice(compare):
     code, out, _ = compare(report([100, 100, 100]), report([80, 100, 120]))
-    assert (code, "may be 34% worse" in out, "more --rounds" in out) == (5, True, True)
+    assert (code, "could hide a loss of 70% in MB/s" in out, "--rounds" in out) == (5, True, True)
+    assert "-70% to +70%" in out
+    assert out.startswith("Neither is measurably faster")
+
+
+def test_only_the_chosen_figures_of_saved_results_decide(compare):
+    slower = report([70, 71, 69])
+    for one in (before := report([100, 101, 99]), slower):
+        one.cases[0].metrics.append(Metric("cpu_seconds", "CPU s", [1, 1], "lower"))
+    codes = [compare(before, slower, f"--judge={one}")[0] for one in ("cpu", "elapsed", "memory")]
+    assert codes == [0, 1, 2]
+
+
+def test_short_command_is_not_compared_with_a_result_that_timed_the_shell(compare):
+    def result(seconds, *, is_new):
+        keys = ["seconds", "min_seconds"] if is_new else ["seconds"]
+        metrics = [Metric(key, key, [seconds] * 2, "lower") for key in keys]
+        memory = Metric("largest_mb", "MB", [13 if is_new else 11] * 2, "lower", is_bound=is_new)
+        return report([], kind="run")._replace(cases=[Case("A", [*metrics, memory])])
+
+    codes = [compare(result(one, is_new=False), result(one, is_new=True))[0] for one in (0.005, 1)]
+    assert codes == [5, 0]
+
+
+@pytest.mark.parametrize(
+    ("samples", "text"),
+    [
+        ([411, 412.3, 413], "412 ±0%"),
+        ([380, 412.3, 440], "410 ±7%"),
+        ([0.2, 0.218, 10.9], "0.2 ±2454%"),
+        ([12_950, 14_056, 26_919], "14,000 ±50%"),
+        ([1.234], "1.23"),
+        ([*[0.00601, 0.00622] * 100, 9], "0.00622 ±2%"),
+    ],
+)
+def test_figure_has_no_more_digits_than_its_noise_allows(samples, text):
+    assert Metric("", "", samples).text() == text
 
 
 @pytest.mark.parametrize("paired", [False, True])

@@ -2,19 +2,22 @@
 
 import math
 import random
+import re
 from collections import Counter
 
 import pytest
 
-from engine.bench import command_benchmark, rounds
+from engine.bench import command_benchmark, growth, rounds, schedule
 from engine.bench.command_benchmark import CommandBenchmark
 from engine.bench.command_runs import Command
 from engine.bench.compare import MetricPair, compare_pairs
+from engine.bench.conflicts import WarmUp
 from engine.bench.critical_path import Interval, concurrency_of, job_path
-from engine.bench.growth import NO_PARAMETER, growth_verdict
+from engine.bench.footprint import Footprint
+from engine.bench.growth import NO_PARAMETER, Parameter, growth_verdict
 from engine.bench.job_limits import TaskTime
-from engine.bench.results import Metric
-from engine.bench.rounds import RoundRunner, Run, RunOutput
+from engine.bench.results import Case, Metric, Report
+from engine.bench.rounds import RoundRunner, Rules, Run, RunOutput
 from engine.bench.run_report import process_plots, serial_finding
 from engine.bench.stopwatch import Measurement, ProcessSample, TreeSample
 
@@ -69,6 +72,8 @@ def test_path_of_a_command_leaves_out_other_load(stretch):
 
 def test_path_of_a_command_without_samples_is_its_time():
     assert concurrency_of(cost(0.004, 0.001), [], 2).path(0.001) == pytest.approx(0.004)
+    queued = cost(0.009, 0.001)._replace(queued=0.005)
+    assert concurrency_of(queued, [], 2).path(0.001) == pytest.approx(0.004)
 
 
 # --- comparisons ---------------------------------------------------------------------------------
@@ -90,6 +95,10 @@ def compare(monkeypatch, tmp_path):
     def alone(_, program, purpose, *rest):
         return run(purpose, draw.gauss(1, 0.12), False, **versions[program.name])
 
+    def trace(runner, program):
+        program.warm_ups.append(alone(runner, program, "warm-up"))
+        return WarmUp(Footprint(), Footprint(), 0)
+
     def duet(_, group, purpose):
         speed = draw.gauss(1, 0.12)
         return [
@@ -98,6 +107,10 @@ def compare(monkeypatch, tmp_path):
 
     monkeypatch.setattr(RoundRunner, "_run_alone", alone)
     monkeypatch.setattr(RoundRunner, "_duet", duet)
+    monkeypatch.setattr(RoundRunner, "_trace", trace)
+    monkeypatch.setattr(schedule, "PLAIN_SECONDS", 0)
+    monkeypatch.setattr(schedule, "COMPARED_SECONDS", 0)
+    monkeypatch.setattr(schedule, "LOOKS", [look for look in schedule.LOOKS if look <= 24])
     monkeypatch.setattr(rounds, "CAN_PIN", True)
     monkeypatch.setattr(rounds, "can_watch_threads", lambda: True)
     monkeypatch.setattr(command_benchmark, "usable_cores", lambda: 2)
@@ -105,9 +118,12 @@ def compare(monkeypatch, tmp_path):
     def comparison(old, new, method="auto", total=None):
         versions.update(A=old, B=new)
         commands = [Command(name, "", "", [], False) for name in "AB"]
-        benchmark = CommandBenchmark(commands, NO_PARAMETER, method, 0.05, tmp_path, lambda _: None)
+        benchmark = CommandBenchmark(
+            commands, NO_PARAMETER, Rules(method), tmp_path, lambda _: None
+        )
         benchmark.run(total)
-        return benchmark.report({"cores": 2}, []).details["comparison"]
+        report = benchmark.report({"cores": 2}, [])
+        return report.details["comparison"] | {"answer": report.answer, "bars": report.bars}
 
     return comparison
 
@@ -141,6 +157,24 @@ def test_wait_that_other_load_may_cover_is_not_ok(compare):
     found = compare({"load": 2}, {"load": 2, "waiter": True})
     assert found["verdicts"] == {"B": {"cpu": "ok", "elapsed": "undecided", "memory": "ok"}}
     assert "other load may hide waits" in found["summary"]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "pattern"),
+    [
+        ({}, {"cpu": 0.25}, r"B is (3\.9|4\.[01])\d? times as fast as A; with 95% confidence, "),
+        ({"load": 3}, {"load": 3, "cpu": 2}, r"Estimated for an idle machine: A is (1\.9|2\.0)"),
+        ({}, {"contention": 3}, r"A is [23][.\d]* times as fast as B"),
+        ({}, {}, r"Neither is measurably faster: with 95% confidence, . is (0\.9|1\.0)\d* to 1\.0"),
+    ],
+)
+def test_answer_says_which_is_faster_how_many_times_and_how_sure(compare, old, new, pattern):
+    found = compare(old, new, total=12)
+    assert re.match(pattern, found["answer"][0])
+    assert found["answer"][1:] == [found["summary"]]
+    (_, (first,)), (_, (second, low, high)) = found["bars"].seconds
+    assert (low < first < high) == found["answer"][0].startswith("Neither")
+    assert second / first == pytest.approx(new.get("cpu", 1) * new.get("contention", 1), rel=0.15)
 
 
 def test_turns_and_given_rounds_never_stop_early(compare):
@@ -184,6 +218,16 @@ def test_noise_and_a_floor_of_memory_are_no_superlinear_growth():
     assert growth_verdict((1, 2, 4), noisy, has_fixed_cost=True) == "unknown"
     peaks = [Metric("", "", [max(11, 5 * x)] * 3) for x in (1, 2, 4)]
     assert growth_verdict((1, 2, 4), peaks, has_fixed_cost=False) == "linear"
+
+
+def test_growth_that_is_not_shown_is_not_stated():
+    rounds = {1: [1, 1, 1], 2: [2, 2, 2], 4: [3, 5, 9]}
+    cases = [Case("", [Metric(key, "", one) for key in growth.FIGURES]) for one in rounds.values()]
+    blank, parameter = Report("run", "", {}, {}, [], [], [], []), Parameter("n", ("1", "2", "4"))
+    assert growth.add_growth(blank, parameter, [], {"A": cases}).answer == [
+        "From n=1 to 4 (×4), A: time ×5, CPU time ×5, memory ×5. None is measurably faster than "
+        "linear."
+    ]
 
 
 def test_speed_up_follows_amdahl():

@@ -195,6 +195,7 @@ MAY_USE_LINUX = (
     "engine/runtime/system.py",
     "engine/runtime/tcp_owners.py",  # tells no account on other systems
     # Tools that say that they need Linux.
+    "engine/bench/footprint.py",
     "engine/testing/chaos/descriptor_exhaustion.py",
     "engine/testing/chaos/power_loss/",
     "engine/testing/crash/",
@@ -338,6 +339,7 @@ def is_production(path: str) -> bool:
 
 RELEASE_NUMBER = re.compile(r"\b(?:[Rr]eleases?|backups of)\s+0\.\d")
 READERS_OF_OLD_DATA = """
+    bench/compare
     kernels/shuffle_values kv/part_list mapreduce/finished_output replicated/fingerprint
     replicated/request_handler replicated/state_machine shards/admin/backup
     shards/admin/group_records shards/admin/restore_group shards/controller

@@ -40,6 +40,7 @@ OPERATIONS_MAX = 200_000
 SMALL_MAPPINGS_BYTES = 1 << 18
 """If the memory-mapped files are at most this large in total, they are scanned for changes before
 every traced system call."""
+UNRECORDED_VERBS = {"connect", "ipc", "lock", "look", "own", "trace"}
 NAME_VERBS = ("rename", "link", "create", "mkdir", "remove")
 MS_SYNC, FALLOC_KEEP_SIZE = 4, 1
 
@@ -62,7 +63,7 @@ class Recorder(MountBorder):
     operations on other files. The recording is then good only for simulating a crash at its end.
     """
 
-    verbs = frozenset(call.verb for call in CALLS.values()) - {"ipc", "look", "own"}
+    verbs = frozenset(call.verb for call in CALLS.values()) - UNRECORDED_VERBS
 
     def __init__(
         self,

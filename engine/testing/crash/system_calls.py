@@ -80,6 +80,10 @@ io_submit        209   2  async     _ count requests
 shmget            29 194  ipc
 semget            64 190  ipc
 msgget            68 186  ipc
+connect           42 203  connect   _ address length
+sendto            44 206  connect   _ _ _ _ address length
+flock             73  32  lock      fd flags
+ptrace           101 117  trace
 rt_sigreturn      15 139  signal
 stat               4   -  look      path
 lstat              6   -  look      path
@@ -150,6 +154,8 @@ def _decision(call: SystemCall, with_reads: bool) -> list[tuple[int, int, int, i
         return [load("protection"), (HAS_BITS, 0, 1, PROT_WRITE), STOP, ALLOW]
     if call.name == "write":
         return [load("fd"), (EQUALS, 1, 0, STACK_FD), STOP, ALLOW]
+    if call.name == "sendto":
+        return [load("address"), (EQUALS, 1, 0, 0), STOP, ALLOW]
     if call.name == "io_uring_enter":
         return [load("count"), (EQUALS, 1, 0, 0), STOP, ALLOW]
     if call.name == "ioctl":

@@ -111,7 +111,7 @@ class StoppedCall:
         text = b""
         if pointer := self._values.get(f"{prefix}path"):
             text = read_proc(f"{self.proc}/mem", PATH_BYTES, pointer)
-        elif self.name == "bind":
+        elif self.name == "bind" or self.verb == "connect":
             size = self.number("length") % PATH_BYTES
             text = read_proc(f"{self.proc}/mem", size, self.number("address"))
             text = text[2:] if text[:2] == AF_UNIX else b""

@@ -31,7 +31,6 @@ from engine.testing.kill_tests.job_chaos.accesses import (
     write_access,
 )
 
-CONNECT_NUMBERS = {"x86_64": 42, "aarch64": 203}
 NOTIFY, FLAG_NEW_LISTENER, FLAG_CONTINUE = (RETURN, 0, 0, 0x7FC00000), 8, 1
 RECEIVE, SEND = 0xC0502100, 0xC0182101
 NOTIFICATION, RESPONSE = struct.Struct("QI4xi12x6Q"), struct.Struct("QqiI")
@@ -45,16 +44,15 @@ def install_filter() -> int | None:
     for a `NativeRecorder` in another process, or None if this system has no such filters."""
     version = [*map(int, re.findall(r"\d+", os.uname().release)[:2])]
     is_linux = IS_LINUX and hasattr(os, "getxattr")
-    if not is_linux or calls.MACHINE not in CONNECT_NUMBERS or version < [5, 5]:
+    if not is_linux or calls.MACHINE not in calls.ARCHITECTURES or version < [5, 5]:
         return None
     architecture = calls.ARCHITECTURES[calls.MACHINE]
     program = [(LOAD, 0, 0, 4), (EQUALS, 1, 0, architecture), ALLOW, (LOAD, 0, 0, 0)]
-    program += (EQUALS, 0, 1, CONNECT_NUMBERS[calls.MACHINE]), NOTIFY
     for number, call in calls.CALLS.items():
         if call.verb == "open" and "flags" in call.arguments:
             flags = LOAD, 0, 0, 16 + 8 * call.arguments.index("flags")
             program += (EQUALS, 0, 4, number), flags, (HAS_BITS, 0, 1, os.O_ACCMODE), NOTIFY, ALLOW
-        elif call.verb == "open" or call.name == "bind":
+        elif call.verb == "open" or call.name in ("bind", "connect"):
             program += (EQUALS, 0, 1, number), NOTIFY
     program.append(ALLOW)
     code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *one) for one in program))
@@ -106,7 +104,7 @@ class NativeRecorder:
 
     def _note(self, thread: int, number: int, values: list[int]) -> None:
         is_bind = number == NUMBERS["bind"]
-        if is_bind or number == CONNECT_NUMBERS[calls.MACHINE]:
+        if is_bind or number == NUMBERS["connect"]:
             name, kind = _server(f"/proc/{thread}", *values[:3]), CONNECT
         else:
             call = StoppedCall(thread, number, values)

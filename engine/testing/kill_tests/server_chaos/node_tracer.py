@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 
 from engine.testing.crash.system_calls import call_libc
 from engine.testing.crash.tracer import CONTINUE, CallObserver, Observation, Tracer
@@ -13,8 +14,10 @@ class NodeTracer(Tracer):
     """Calls `give_up` with the reason for each system call that could not be observed. `run` raises
     Undecided only if the program cannot be traced at all, and so has not started."""
 
-    def __init__(self, observer: CallObserver, give_up: Callable[[str], None]) -> None:
-        super().__init__(observer)
+    def __init__(
+        self, observer: CallObserver, give_up: Callable[[str], None], grace: float = inf
+    ) -> None:
+        super().__init__(observer, grace=grace)
         self._give_up = give_up
 
     def _handle_stop(self, thread: int, status: int) -> None:

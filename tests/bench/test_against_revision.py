@@ -1,0 +1,225 @@
+"""Benchmarks with `--against REVISION`, on real repositories. No test depends on a speed: the two
+sides differ in their memory or their output."""
+
+import json
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from support import engine
+
+from engine.runtime.system import can_watch_threads
+
+pytestmark = [
+    pytest.mark.forked_programs("engine_cmd.instruments.bench", "engine.bench.command_benchmark"),
+    pytest.mark.skipif(not can_watch_threads(), reason="needs duets"),
+]
+PYTHON = f"{shlex.quote(sys.executable)} -S"
+SMALL, LARGE = "size = 1\n", "size = 10**8\n"
+MAIN = "from package.sizes import size\nmemory = b'x' * size\n"
+C_MAIN = '#include <stdio.h>\nint main(void) { puts("%s"); }\n'
+JOB = """
+import sizes
+from engine.mapreduce import Job, Sum
+
+class Lines(Job):
+    reduce = Sum()
+
+    def map(self, document, line):
+        b"x" * sizes.size
+        yield open("label.csv").read(), 1
+"""
+UNDECIDED = 5
+
+
+def git(*arguments, cwd=None):
+    settings = "user.name=test", "user.email=test@example.invalid", "protocol.file.allow=always"
+    flags = [word for one in settings for word in ("-c", one)]
+    return subprocess.run(["git", *flags, *arguments], cwd=cwd, check=True, capture_output=True)
+
+
+def write(files):
+    for name, text in files.items():
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text(text)
+
+
+def commit(files):
+    write(files)
+    git("add", ".")
+    git("commit", "-m", "change")
+
+
+@pytest.fixture(autouse=True)
+def tree(tmp_path, monkeypatch):
+    """A repository, as the current folder, whose branch `main` needs little memory."""
+    for name in ("the tree", "tmp"):
+        (tmp_path / name).mkdir()
+    monkeypatch.chdir(tmp_path / "the tree")
+    monkeypatch.setenv("TMPDIR", str(tmp_path / "tmp"))
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", os.devnull)
+    git("init", "-b", "main")
+    sources = {"package/__init__.py": "", "package/sizes.py": SMALL, "main.py": MAIN}
+    commit({**sources, ".gitignore": "*.csv\napp\nenv\n"})
+    yield tmp_path / "the tree"
+    assert not os.listdir(tmp_path / "tmp")
+
+
+def against(command, *flags, code, revision="main", count=1):
+    arguments = command, f"--against={revision}", f"--rounds={count}", "--json", "--no-html"
+    ran = engine("bench", "run", *arguments, *flags)
+    assert ran.code == code, ran.out + ran.err
+    return json.loads(ran.out)
+
+
+def state_of(folder):
+    files = (path for path in folder.rglob("*") if path.is_file())
+    return {path: (path.stat().st_mtime_ns, path.read_bytes()) for path in files}
+
+
+def test_regression_is_found_and_the_repository_is_untouched(tree, monkeypatch):
+    write({"main.py": "stashed"})
+    git("stash")
+    write({"staged.txt": "", "package/sizes.py": LARGE})
+    git("add", "staged.txt")
+    os.utime("main.py")  # `git status` or `git diff` would now write the index
+    monkeypatch.setenv("GIT_INDEX_FILE", str(tree / ".git/index"))  # as in a hook
+    monkeypatch.setenv("GIT_DIR", str(tree / ".git"))
+    before = state_of(tree)
+    result = against(f"{PYTHON} main.py", "--judge=memory", count=2, code=1)
+    assert state_of(tree) == before
+    assert result["comparison"]["method"] == "duet"
+    assert result["comparison"]["commit"] == git("rev-parse", "main").stdout.decode().strip()
+    assert "A (main)" in result["findings"][0]
+    assert "B (working tree)" in result["findings"][0]
+
+
+def test_change_that_the_command_does_not_read_is_ok():
+    write({"README": "new"})
+    result = against(f"{PYTHON} main.py", "--judge=memory", count=2, code=0)
+    assert result["findings"][2] == "No file that was read differs from main."
+
+
+def test_each_side_is_built_once_and_runs_its_own_program(tmp_path):
+    commit({"src/app.c": C_MAIN % "old"})
+    git("tag", "-a", "v1", "-m", "v1")
+    write({"src/app.c": C_MAIN % "new"})
+    os.chdir("src")
+    build = f"cc -o app app.c; git describe >> {tmp_path}/builds"
+    result = against("./app", f"--build={build}", "--same-output", code=1)
+    assert result["findings"][0].startswith("The outputs are not equal")
+    assert (tmp_path / "builds").read_text() == "v1\nv1\n"
+    assert "make" in against("./app", code=2)["error"]
+
+
+def test_revision_gets_the_data_and_the_script_that_it_lacks(tmp_path):
+    commit({"data/.keep": ""})
+    script = (
+        "import glob, main; print([open(name).read() for name in sorted(glob.glob('*/*.csv'))])"
+    )
+    write({"new.py": script, "data/a.csv": "a", "../beside/b.csv": "b", "out/old.csv": "c"})
+    os.symlink(tmp_path / "beside", "link")
+    command = f"{PYTHON} new.py; cat ../beside/b.csv; echo > out/log"
+    result = against(command, "--same-output", code=UNDECIDED)
+    assert (result["outputs_equal"], result["comparison"]["method"]) == (True, "duet")
+
+
+def test_preparation_may_change_its_own_side():
+    result = against(f"{PYTHON} main.py", "--prepare=touch stamp", code=UNDECIDED)
+    assert result["comparison"]["method"] == "duet"
+
+
+def test_shallow_clone_with_a_submodule(tree, tmp_path):
+    git("init", "-b", "main", "../library")
+    write({"../library/value.py": "print('old')"})
+    git("add", ".", cwd="../library")
+    git("commit", "-m", "first", cwd="../library")
+    git("submodule", "add", str(tmp_path / "library"))
+    commit({})
+    git("clone", "--depth=1", "--recurse-submodules", tree.as_uri(), "../clone")
+    os.chdir("../clone")
+    write({"library/value.py": "print('new')"})
+    command, build = f"{PYTHON} library/value.py", "--build=git log"
+    assert not against(command, build, "--same-output", revision="origin/main", code=1)[
+        "outputs_equal"
+    ]
+
+
+def editable_install(tree):
+    commit({"bench/run.py": MAIN})
+    return f"PYTHONPATH='{tree}' {PYTHON} bench/run.py", "the same file, " + f"{tree}/package/"
+
+
+def installed_copy(tree):
+    commit({"bench/run.py": MAIN})
+    place = "env/lib/site-packages/package"
+    write({"env/pyvenv.cfg": "", f"{place}/__init__.py": "", f"{place}/sizes.py": SMALL})
+    return f"PYTHONPATH=env/lib/site-packages {PYTHON} bench/run.py", f"{tree}/{place}"
+
+
+def absolute_path(tree):
+    return f"{PYTHON} '{tree}/main.py'", "Both sides run the same file"
+
+
+def installed_tool(tree):
+    commit({"input.txt": "a"})
+    return "wc input.txt", "none of the code is from main"
+
+
+def new_script_alone(tree):
+    write({"new.py": ""})
+    return f"{PYTHON} new.py", "none of the code is from main"
+
+
+def optional_build_product(tree):
+    commit({"run.sh": "if [ -e app ]; then sh app; fi"})
+    write({"app": "#!/bin/sh"})
+    return "sh run.sh", "runs app, which git does not track"
+
+
+@pytest.mark.parametrize(
+    "set_up",
+    [
+        *(editable_install, installed_copy, absolute_path),
+        *(installed_tool, new_script_alone, optional_build_product),
+    ],
+)
+def test_sides_that_run_the_same_files_are_refused(set_up, tree):
+    command, reason = set_up(tree)
+    write({"package/sizes.py": LARGE})
+    assert reason in against(command, "--method=turns", code=2)["error"]
+
+
+def test_builds_that_install_into_one_place_are_refused(tmp_path):
+    commit({"tool.sh": "true", "run.sh": f"sh {tmp_path}/tool.sh"})
+    error = against("sh run.sh", f"--build=cp tool.sh {tmp_path}", code=2)["error"]
+    assert f"the same file, {tmp_path}/tool.sh" in error
+
+
+@pytest.mark.parametrize(
+    ("flags", "revision", "code", "text"),
+    [
+        ([], "missing", 3, "has no such revision"),
+        ([], "--output=x", 3, "has no such revision"),
+        (["--build=false"], "main", 70, "in the build of main"),
+    ],
+)
+def test_failure_is_one_sentence(flags, revision, code, text):
+    assert text in against("true", *flags, revision=revision, code=code)["error"]
+
+
+def test_job_is_compared_with_its_revision_on_the_same_inputs(tree):
+    commit({"jobs/job.py": JOB, "jobs/sizes.py": SMALL, "pages/a.txt": "one\n"})
+    write({"jobs/sizes.py": LARGE, "pages/a.txt": "one\ntwo\n", "label.csv": "lines"})
+    flags = "--against=main", "--judge=memory", "--rounds=2", "--json", "--no-html"
+    before = state_of(tree)
+    ran = engine("bench", "mr", f"{tree}/jobs/job.py", "pages/*.txt", *flags)
+    result = json.loads(ran.out)
+    assert (ran.code, result["outputs_equal"]) == (1, True), ran.err
+    assert (result["comparison"]["verdict"], result["comparison"]["method"]) == ("worse", "duet")
+    assert state_of(tree) == before
+    built_in = engine("bench", "mr", "wordcount", "pages", *flags)
+    assert "none of the code is from main" in json.loads(built_in.out)["error"]
