@@ -1,4 +1,4 @@
-"""`engine bench kv`: throughput, latency and failover of a store or of a Redis server."""
+"""`engine bench kv`: throughput, latency, CPU time and failover of a store or of a Redis server."""
 
 from __future__ import annotations
 
@@ -16,20 +16,33 @@ from engine.errors import RefusedError, UsageError
 from engine.kv.store_files import store_files
 from engine.terminal import print_notice
 from engine_cmd.flags import Parser, connection_flags, float_between, int_between
-from engine_cmd.instruments.bench_report import page_file, print_report, show_progress
+from engine_cmd.instruments.bench_kv_servers import is_redis_url, open_server, program_of
+from engine_cmd.instruments.bench_report import (
+    judge_flag,
+    page_file,
+    print_report,
+    show_progress,
+    threshold_flag,
+)
+from engine_cmd.instruments.verdicts import run_check
 
 if TYPE_CHECKING:
     from engine.bench.results import Report
     from engine.bench.store_benchmark import StoreCase, StoreRounds
+    from engine.bench.store_cpu import CpuMeter
     from engine.bench.store_target import Target
     from engine.storage.result_file import ResultFile
     from engine.testing.kill_tests.temporary_store import TemporaryStore
 
 
 DESCRIPTION = """\
-Put load on a temporary store, your own store or a Redis server, and print throughput and latencies.
-Each client sends one request at a time. A LIST is separated by commas, and each combination of the
-listed values gives one row of the result.
+Put load on a temporary store, your own store or a Redis server, and print throughput, latencies and
+the server's CPU time for each operation. Each client sends one request at a time. A LIST is
+separated by commas, and each combination of the listed values gives one row of the result.
+
+With --against, compare two servers or two builds by that CPU time. The defaults are then mix W, 512
+clients, 1 connection, and rounds of 1 s until there is a verdict. Exit codes: 0 ok, 1 worse, 5
+undecided.
 
 On your own server, only keys below a new prefix are written, and they are removed at the end.
 
@@ -37,6 +50,7 @@ mixes (A, B, C and F are modelled on YCSB, but results are not comparable):
 """ + "".join(f"  {name}  {mix.summary}\n" for name, mix in MIXES.items())
 OUTSTANDING_BYTES_MAX = 256 << 20
 FAILOVER_RATE_MIN = 100
+ROUNDS = 5
 TEMPORARY_FLAGS = ("kill_leader", "replicas", "groups", "dir")
 
 
@@ -45,6 +59,13 @@ def add_arguments(parser: Parser) -> None:
     option, lists = parser.option, _list_of
     option("--cluster", "STORE", "load this store (default: a temporary one, not $ENGINE_CLUSTER)")
     option("--redis", "URL", "load this Redis server: redis[s]://[USER:PASSWORD@]HOST[:PORT][/DB]")
+    help_text = (
+        "compare with this baseline: a store, a Redis URL, or the `engine` or the Python of "
+        "another installation, which then runs a temporary store"
+    )
+    option("--against", "OTHER", help_text)
+    threshold_flag(parser, None)
+    judge_flag(parser, "cpu; memory is not measured")
     option(
         "--mix",
         "LIST",
@@ -75,7 +96,7 @@ def add_arguments(parser: Parser) -> None:
         "--kill-leader)"
     )
     option("--seconds", "S", help_text, type=float_between(0.01, 86_400))
-    option("--rounds", "N", "number of rounds (default: 5)", type=int_between(1, 1000), default=5)
+    option("--rounds", "N", f"number of rounds (default: {ROUNDS})", type=int_between(1, 1000))
     parser.flag("--kill-leader", "kill the temporary store's leader in each round (default mix: A)")
     help_text = "replicas of each group of the temporary store (default: 3)"
     option("--replicas", "N", help_text, type=int_between(1, 9))
@@ -110,9 +131,17 @@ def _complete(flags: Namespace) -> None:
     """Check how the flags combine, and set the defaults that depend on others."""
     if flags.cluster is not None and flags.redis is not None:
         raise UsageError("Give --cluster or --redis, not both: each run loads one server.")
-    if (flags.cluster or "").lower().startswith(("redis://", "rediss://")):
+    if is_redis_url(flags.cluster or ""):
         raise UsageError("--cluster takes a store of engine: give the URL of Redis with --redis.")
     is_temporary = flags.cluster is None and flags.redis is None
+    if flags.against is not None:
+        _complete_comparison(flags)
+        is_temporary = is_temporary or program_of(flags.against) is not None
+    elif flags.threshold is not None or flags.judge:
+        name = "judge" if flags.judge else "threshold"
+        raise UsageError(f"--{name} is for a comparison: name the baseline with --against.")
+    else:
+        flags.rounds = flags.rounds or ROUNDS
     for name in TEMPORARY_FLAGS:
         if getattr(flags, name) and not is_temporary:
             raise UsageError(
@@ -140,6 +169,20 @@ def _complete(flags: Namespace) -> None:
         )
 
 
+def _complete_comparison(flags: Namespace) -> None:
+    others = {"rate": flags.rate != [0], "max-p99": flags.max_p99, "kill-leader": flags.kill_leader}
+    for name in filter(others.get, others):
+        raise UsageError(f"--against sends both servers the same batches: leave out --{name}.")
+    if "memory" in (flags.judge or ()):
+        raise UsageError("The memory of a server is not measured: give --judge cpu or elapsed.")
+    other = flags.against
+    if not (os.path.exists(other) or program_of(other) or "://" in other):
+        # The value is not quoted, since it may be a mistyped URL with a password.
+        raise UsageError("--against names no store, Redis URL or program: check its path.")
+    flags.mix, flags.clients = flags.mix or ["W"], flags.clients or [512]
+    flags.connections, flags.seconds = flags.connections or 1, flags.seconds or 1.0
+
+
 def _check_failover(flags: Namespace) -> None:
     if flags.replicas < 3:
         raise UsageError("--kill-leader needs --replicas 3 or more, so that a majority survives.")
@@ -153,11 +196,16 @@ def _check_failover(flags: Namespace) -> None:
 
 
 def check_page(flags: Namespace) -> ResultFile:
-    return page_file(flags, store_files(flags.cluster, flags.token))
+    inputs = [*store_files(flags.cluster, flags.token), *store_files(flags.against, None)]
+    return page_file(flags, inputs)
 
 
 def run(flags: Namespace) -> int:
     _complete(flags)
+    if flags.against is not None:
+        from engine_cmd.instruments.bench_kv_against import compare
+
+        return run_check(lambda _: compare(flags, _cases(flags)), [])
     from engine.bench.machine import busy_warnings
 
     warnings, rounds = busy_warnings(), None
@@ -165,9 +213,9 @@ def run(flags: Namespace) -> int:
     try:
         with ExitStack() as stack:
             stack.callback(show_progress, "")
-            target, temporary = _open_target(flags, stack)
+            target, meter, temporary = _open_target(flags, stack)
             blank = _blank_report(flags, target, temporary, warnings)
-            rounds = _prepare_rounds(flags, target, temporary, stack)
+            rounds = _prepare_rounds(flags, target, meter, temporary, stack)
             if search:
                 rounds.search(search)
             else:
@@ -188,12 +236,16 @@ def run(flags: Namespace) -> int:
 
 
 def _prepare_rounds(
-    flags: Namespace, target: Target, temporary: TemporaryStore | None, stack: ExitStack
+    flags: Namespace,
+    target: Target,
+    meter: CpuMeter,
+    temporary: TemporaryStore | None,
+    stack: ExitStack,
 ) -> StoreRounds:
     from engine.bench.store_benchmark import StoreRounds, measure_failover
     from engine.bench.store_load import LoadGenerator
 
-    generator = LoadGenerator(target, flags.records)
+    generator = LoadGenerator(target, flags.records, meter=stack.enter_context(meter))
     stack.enter_context(target if temporary else generator)
     if temporary is None:
         print_notice(f"writing only below {generator.prefix}")
@@ -213,21 +265,20 @@ def _cases(flags: Namespace) -> list[StoreCase]:
     ]
 
 
-def _open_target(flags: Namespace, stack: ExitStack) -> tuple[Target, TemporaryStore | None]:
+def _open_target(
+    flags: Namespace, stack: ExitStack
+) -> tuple[Target, CpuMeter, TemporaryStore | None]:
+    from engine.bench.store_cpu import StoreMeter
     from engine.bench.store_engine import StoreTarget
-    from engine.bench.store_redis import RedisTarget
     from engine.testing.kill_tests.temporary_store import TemporaryStore
 
-    if flags.redis is not None:
-        return RedisTarget(flags.redis, timeout=flags.timeout), None
-    if flags.cluster is not None:
-        return StoreTarget(
-            flags.cluster, timeout=flags.timeout, token=flags.token, via=dict(flags.via)
-        ), None
+    if flags.cluster is not None or flags.redis is not None:
+        return *open_server(flags, flags.cluster, flags.redis), None
     show_progress("starting a temporary store")
     store = TemporaryStore(flags.replicas, groups=flags.groups or 0, proxy=False, dir=flags.dir)
     stack.enter_context(store)
-    return StoreTarget(store.cluster, timeout=flags.timeout), store
+    target = StoreTarget(store.cluster, timeout=flags.timeout)
+    return target, StoreMeter(store.cluster, timeout=flags.timeout), store
 
 
 def _blank_report(
@@ -269,14 +320,16 @@ def _report(
     if search:
         results, cases = {case: results[case] for case in sorted(results)}, rounds.cases
         length = f"rounds of {search.seconds:g} s"
-        findings = [store_report.search_finding(search, case, results) for case in cases]
+        answer = [store_report.search_finding(search, case, results) for case in cases]
+        findings = []
         details["searches"] = [store_report.search_json(search, case, results) for case in cases]
     else:
         length = f"{count} × {blank.settings['seconds']:g} s a row"
-        findings = [*store_report.findings(results)]
+        answer, findings = [*store_report.answer(results)], [*store_report.findings(results)]
         warnings += store_report.load_warnings(results)
     return blank._replace(
         title=f"{blank.title}, {length}",
+        answer=answer,
         cases=store_report.rows(results),
         findings=[*findings, *store_report.remarks(results)],
         warnings=[*warnings, *store_report.warnings(results)],

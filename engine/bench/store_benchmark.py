@@ -65,7 +65,6 @@ class StoreRounds:
         self._generator, self._measure, self._progress = generator, measure, progress
         self.cases = cases
         self.finished: list[dict[StoreCase, Turn]] = []
-        self._value_bytes: int | None = None
 
     def results(self) -> Turns:
         results: Turns = {}
@@ -93,10 +92,9 @@ class StoreRounds:
                 self.finished.append({trial: self._turn(trial, label)})
 
     def _turn(self, case: StoreCase, label: str) -> Turn:
-        if (size := case.value_bytes) != self._value_bytes:
+        if (size := case.value_bytes) != self._generator.value_bytes:
             self._progress(f"writing {self._generator.keys:,} keys with values of {size:,} bytes")
             self._generator.fill(size)
-            self._value_bytes = size
         self._progress(f"{label}: {case.name}")
         return self._measure(case.load)
 

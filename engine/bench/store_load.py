@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 import random
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from time import monotonic_ns, process_time, thread_time
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from engine.bench.store_latencies import MILLISECOND, Latencies
 from engine.bench.store_target import Target
@@ -29,6 +29,9 @@ from engine.runtime.system import raise_descriptor_limit
 from engine.runtime.termination import is_main_thread
 from engine.sansio import NEVER, SECOND, Nanos, to_nanos
 
+if TYPE_CHECKING:
+    from engine.bench.store_cpu import CpuMeter
+
 FILL_CLIENTS, FILL_BYTES = 1024, 4 << 20
 """Maximum number and total size of the writes that `LoadGenerator.fill` has outstanding at once."""
 FILL_CONNECTIONS = 4
@@ -43,14 +46,21 @@ def warm_up_seconds(seconds: float) -> float:
 class LoadGenerator(Closeable):
     """Generates load on `keys` keys of a store. The keys begin with `prefix`, which is random by
     default. `close` removes them and closes the target. All methods may raise EngineError.
+    With a `meter`, measurements include the server's CPU time.
 
     As a context manager it delays SIGINT, SIGTERM and SIGHUP until the outstanding writes are
     answered and the keys are removed. Otherwise a late write could bring a key back.
     """
 
-    def __init__(self, target: Target, keys: int, prefix: str = "") -> None:
-        self.target, self.keys = target, keys
+    def __init__(
+        self, target: Target, keys: int, prefix: str = "", meter: CpuMeter | None = None
+    ) -> None:
+        self.target, self.keys, self.meter = target, keys, meter
+        self.answered = 0
+        """Number of requests that have ended. A read-modify-write has two."""
         self.prefix = prefix or f"engine-bench-{os.urandom(6).hex()}/"
+        self.value_bytes: int | None = None
+        """Size of the values of the last `fill`."""
         self._value = b""
         self._written = 0
         """Number of keys that may have been written, and that must be removed at the end."""
@@ -69,7 +79,7 @@ class LoadGenerator(Closeable):
     def fill(self, value_bytes: int) -> None:
         """Write every key with a value of `value_bytes` bytes. The writes of later loads use the
         same size."""
-        self._value = random.randbytes(value_bytes)
+        self._value, self.value_bytes = random.randbytes(value_bytes), value_bytes
         count = max(1, min(FILL_CLIENTS, FILL_BYTES // (value_bytes + 1)))
         clients = Clients(count, self.prefix.encode(), self.keys, in_order=True)
         with self.target.connected(FILL_CONNECTIONS, self._value):
@@ -85,18 +95,54 @@ class LoadGenerator(Closeable):
         connections = min(load.clients, load.connections)
         with self.target.connected(connections, self._value):
             warm_up = self._turn(load, warm_up_seconds(seconds), None)
-            return self._turn(load, seconds, fault)._replace(warm_up_max_ms=warm_up.max_ms)
+            # A killed replica takes its CPU time with it.
+            cpu_seconds = self.start_cpu_clock() if fault is None else None
+            turn = self._turn(load, seconds, fault)._replace(warm_up_max_ms=warm_up.max_ms)
+            if cpu_seconds is None or self.meter is None:
+                return turn
+            if (used := cpu_seconds()) is None:
+                return turn._replace(cpu_problem=self.meter.problem)
+            return turn._replace(cpu_us_per_op=1e6 * used / turn.operations)
 
-    def _turn(self, load: Load, seconds: float, fault: Callable[[], None] | None) -> Turn:
-        clients = Clients(
+    def start_cpu_clock(self) -> Callable[[], float | None]:
+        """Return a function that returns the server's CPU seconds since now, or None if they are
+        unknown. No request may be outstanding at either call."""
+        if (meter := self.meter) is None:
+            return lambda: None
+        before, answered, retried = meter.start(), self.answered, self.target.retried
+        return lambda: meter.seconds_since(
+            before, self.answered - answered, self.target.retried - retried
+        )
+
+    def batches(self, load: Load, seed: int) -> Generator[None]:
+        """Run batches, in which all clients carry out one operation at the same time. Yield twice
+        for each: when it is sent, and when it is answered. The operations depend only on `seed`.
+        The caller must close the iterator."""
+        clients = self._clients(load, seed)
+        with self.target.connected(min(load.clients, load.connections), self._value):
+            while True:
+                now = monotonic_ns()
+                clients.schedule(now, now + 1, 0, NEVER)
+                self._exchange(clients, clients.due(now), now, now)
+                try:
+                    yield
+                finally:  # no write may be outstanding when the keys are removed
+                    self._drive(clients, NEVER)
+                yield
+
+    def _clients(self, load: Load, seed: int) -> Clients:
+        return Clients(
             load.clients,
             self.prefix.encode(),
             self.keys,
             reads=load.mix.reads,
             read_first=load.mix.read_first,
             cumulative=zipfian_weights(self.keys) if load.distribution == "zipfian" else None,
-            seed=random.getrandbits(64),
+            seed=seed,
         )
+
+    def _turn(self, load: Load, seconds: float, fault: Callable[[], None] | None) -> Turn:
+        clients = self._clients(load, random.getrandbits(64))
         slot, length = max(TIMELINE_SECONDS, seconds / TIMELINE_SLOTS), to_nanos(seconds)
         retried, own_cpu, all_cpu = self.target.retried, thread_time(), process_time()
         begin, fault_at = monotonic_ns(), None
@@ -139,13 +185,21 @@ class LoadGenerator(Closeable):
             wake_at = clients.next_start(now)
             if wake_at is None and not clients.active:
                 break
-            done = target.exchange(clients, due, now, wake_at)
-            now = monotonic_ns()
-            clients.finish(done, now)
+            now = self._exchange(clients, due, now, wake_at)
         if self._signals and not clients.active:
             raise KeyboardInterrupt
         if target.error and not clients.active:
             raise target.error
+
+    def _exchange(
+        self, clients: Clients, due: list[int], now: Nanos, wake_at: Nanos | None
+    ) -> Nanos:
+        """Call `Target.exchange`, record the answers, and return the time afterwards."""
+        done = self.target.exchange(clients, due, now, wake_at)
+        now = monotonic_ns()
+        self.answered += len(done)
+        clients.finish(done, now)
+        return now
 
     def close(self) -> None:
         """Remove the keys and close the target. If signals were delayed meanwhile, raise the first

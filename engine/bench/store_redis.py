@@ -1,5 +1,5 @@
 """Adapter that lets the load generator send requests to a Redis server. It needs only the commands
-GET, SET and DEL."""
+GET, SET and DEL; INFO is optional."""
 
 from __future__ import annotations
 
@@ -32,6 +32,7 @@ INVALID_URL = (
 OTHER_NODE = (b"-MOVED", b"-ASK", b"-CLUSTERDOWN")
 DELETE_BATCH = 1000
 REPLY_BYTES_MAX = 4096
+INFO_BYTES_MAX = 1 << 20
 
 
 def encode_command(*words: bytes) -> bytes:
@@ -150,6 +151,18 @@ class RedisTarget(Target):
                 numbers = range(first, min(first + DELETE_BATCH, count))
                 keys = (b"%b%012d" % (prefix.encode(), number) for number in numbers)
                 self._call(connection, [(b"DEL", key) for key in keys])
+
+    def info(self) -> tuple[str, int]:
+        """Return the text of INFO with all sections, and the number of commands that this took.
+        Raises EngineError."""
+        with self._translated_errors(), self._connect() as connection:
+            connection.sendall(encode_command(b"INFO", b"all"))
+            with connection.makefile("rb") as replies:
+                header = re.fullmatch(rb"\$(\d+)\r\n", replies.readline(REPLY_BYTES_MAX))
+                if header is None or int(header[1]) > INFO_BYTES_MAX:
+                    raise RefusedError("it refuses INFO; allow that command")
+                text = replies.read(int(header[1])).decode(errors="replace")
+        return text, 1 + bool(self._address.credentials) + bool(self._address.database)
 
     def _connect(self) -> socket.socket:
         address = self._address

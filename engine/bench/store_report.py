@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from statistics import median
 from typing import Any
 
-from engine.bench.results import NO_FIGURE, Case, Metric, Table
+from engine.bench.results import NO_FIGURE, Case, Metric, Table, format_figure
 from engine.bench.store_benchmark import StoreCase, Turns, trials_of
+from engine.bench.store_cpu import cpu_metric
 from engine.bench.store_latencies import Latencies, operations_needed
 from engine.bench.store_search import RateSearch, SearchResult, Trials
 from engine.bench.store_workload import (
@@ -20,7 +21,6 @@ from engine.bench.store_workload import (
     misses_rate,
     throughput,
 )
-from engine.web.plots import format_number
 
 PERCENTILES = (("p50_ms", "p50", 0.5), ("p99_ms", "p99", 0.99), ("p999_ms", "p99.9", 0.999))
 """The latency percentiles that tables show, each as (JSON key, heading, fraction)."""
@@ -30,6 +30,11 @@ STALL_MS = 100
 
 def _median(turns: list[Turn], figure: Callable[[Turn], float]) -> float:
     return median(map(figure, turns))
+
+
+def _once(figure: float) -> str:
+    """Format a figure that was measured only once."""
+    return Metric("", "", [figure]).figure()
 
 
 def _is_generator_bound(turns: list[Turn]) -> bool:
@@ -48,8 +53,26 @@ def rows(results: Turns) -> list[Case]:
     return [_row(case, turns) for case, turns in results.items()]
 
 
-def _percentiles(turns: list[Turn]) -> Iterator[Metric]:
-    rounds = [all_latencies([turn]) for turn in turns]
+def _rate(turns: list[Turn]) -> Metric:
+    return Metric("ops_per_second", "ops/s", [turn.per_second for turn in turns], "higher")
+
+
+def _cpu(turns: list[Turn]) -> Metric | None:
+    """Return the server's CPU time for each operation, if it is known for most of the rounds."""
+    samples = [turn.cpu_us_per_op for turn in turns if turn.cpu_us_per_op is not None]
+    return cpu_metric(samples) if 2 * len(samples) > len(turns) else None
+
+
+def _longest(turns: list[Turn], kinds: Sequence[str] = KINDS) -> Metric:
+    return Metric("max_ms", "max ms", [latencies_of(turns, *kinds).max_ms])
+
+
+def _failover(turns: list[Turn]) -> Metric:
+    return Metric("failover_ms", "failover ms", [turn.failover_ms for turn in turns], "lower")
+
+
+def _percentiles(turns: list[Turn], kinds: Sequence[str] = KINDS) -> Iterator[Metric]:
+    rounds = [latencies_of([turn], *kinds) for turn in turns]
     total = Latencies.total(rounds)
     for key, name, share in PERCENTILES:
         yield Metric(
@@ -71,14 +94,11 @@ def _figures(latencies: Latencies) -> dict[str, float | None]:
 
 
 def _row(case: StoreCase, turns: list[Turn]) -> Case:
-    metrics = [
-        Metric("ops_per_second", "ops/s", [turn.per_second for turn in turns], "higher"),
-        *_percentiles(turns),
-        Metric("max_ms", "max ms", [max(turn.max_ms for turn in turns)]),
-    ]
+    metrics = [_rate(turns), *_percentiles(turns), _longest(turns)]
     if _has_fault(turns):
-        failovers = [turn.failover_ms for turn in turns]
-        metrics.append(Metric("failover_ms", "failover ms", failovers, "lower"))
+        metrics.append(_failover(turns))
+    if cpu := _cpu(turns):
+        metrics.append(cpu)
     notes = {
         "rate not reached": misses_rate(case.rate, turns),
         "limited by the load generator": _is_generator_bound(turns),
@@ -103,51 +123,74 @@ def tables(results: Turns) -> Iterator[Table]:
     for kind in KINDS:
         lines = []
         for case in filter(_is_mixed, results):
-            figures = _figures(latencies_of(results[case], kind)).values()
-            cells = (NO_FIGURE if figure is None else format_number(figure) for figure in figures)
-            lines.append([case.name, *cells, ""])
+            turns = results[case]
+            count = latencies_of(turns, kind).count
+            cells = [metric.text() for metric in _percentiles(turns, [kind])]
+            longest = _longest(turns, [kind]).text() if count else NO_FIGURE
+            lines.append([case.name, f"{count:,}", *cells, longest, ""])
         if lines:
             yield Table(f"Only the {kind}", [headings, *lines])
 
 
-def findings(results: Turns) -> Iterator[str]:
-    if failovers := [t.failover_ms for ts in results.values() if _has_fault(ts) for t in ts]:
+def answer(results: Turns) -> Iterator[str]:
+    """Yield the first sentences of the report: the time of a failover, and the best rate."""
+    if faulted := [turn for turns in results.values() if _has_fault(turns) for turn in turns]:
+        failover = _failover(faulted)
         yield (
-            f"After kill -9 of the leader, requests waited for {format_number(median(failovers))} "
-            f"ms (median of {len(failovers)}; at most {format_number(max(failovers))} ms), and "
-            "none failed."
+            f"After kill -9 of the leader, requests waited for {failover.figure()} ms (median of "
+            f"{len(faulted)}; at most {format_figure(max(failover.samples), failover.noise)} ms), "
+            "and none failed."
         )
-    for mix in dict.fromkeys(case.mix for case in results):
+    yield _headline(results)
+
+
+def findings(results: Turns) -> Iterator[str]:
+    best = _fastest(results)
+    for mix in dict.fromkeys(case.mix for case in results if case.mix != best.mix):
         yield _headline({case: turns for case, turns in results.items() if case.mix == mix})
     if not any(map(_is_generator_bound, results.values())):
         cores = max(_median(turns, lambda turn: turn.generator_cores) for turns in results.values())
         yield f"The load generator was not the limit: it used at most {cores:.0%} of a core."
 
 
+def _fastest(results: Turns) -> StoreCase:
+    return max(results, key=lambda case: throughput(results[case]))
+
+
 def _headline(results: Turns) -> str:
-    """Return a sentence with the throughput and p99 of the fastest case in `results`. All cases
-    must have the same mix of reads and writes."""
-    case = max(results, key=lambda case: throughput(results[case]))
+    """Return a sentence with the throughput, p99 and CPU time of the fastest case in `results`."""
+    case = _fastest(results)
     turns = results[case]
-    speed = f"up to {throughput(turns):,.0f} operations a second"
+    speed = f"up to {_rate(turns).figure()} operations a second"
     if misses_rate(case.rate, turns):
-        speed = f"only {throughput(turns):,.0f} of the requested {case.rate:,} operations a second"
+        speed = f"only {_rate(turns).figure()} of the requested {case.rate:,} operations a second"
     elif case.rate:
         speed = f"kept up with the requested rate of {case.rate:,} a second"
-    return f"{case.mix} ({MIXES[case.mix].summary}): {speed}, with {_p99(turns)} ({case.name})."
+    costs = f"{_p99(turns)}{_cpu_text(turns, ' and')}"
+    return f"Mix {case.mix} ({MIXES[case.mix].summary}): {speed}, with {costs} ({case.name})."
+
+
+def _cpu_text(turns: list[Turn], link: str) -> str:
+    cpu = _cpu(turns)
+    return f"{link} {cpu.figure()} µs of the server's CPU time for each operation" if cpu else ""
 
 
 def _p99(turns: list[Turn]) -> str:
-    p99 = all_latencies(turns).reliable_ms(0.99)
-    if p99 is None:
+    _, p99, _ = _percentiles(turns)
+    if p99.too_few:
         return "too few operations for a p99"
     bound = "at least " if any(turn.unsent for turn in turns) else ""
-    return f"a p99 of {bound}{format_number(p99)} ms"
+    return f"a p99 of {bound}{p99.figure()} ms"
 
 
 def remarks(results: Turns) -> Iterator[str]:
-    """Yield the report's sentences about the longest time without an answer, and about percentiles
-    that are left out because there were too few operations."""
+    """Yield the report's sentences about the longest time without an answer, and about figures
+    that are left out."""
+    if lacking := [turns for turns in results.values() if not _cpu(turns)]:
+        rows = f" in {len(lacking)} of {len(results)} rows" if len(lacking) < len(results) else ""
+        problems = dict.fromkeys(turn.cpu_problem for turns in lacking for turn in turns)
+        for problem in filter(None, problems):
+            yield f"The server's CPU time is unknown{rows}: {problem}."
     stalls = []
     for case, turns in results.items():
         # The wait for an answer of a server that is always slow is no stall.
@@ -195,8 +238,8 @@ def warnings(results: Turns) -> Iterator[str]:
     unseen = max(turn.warm_up_max_ms for turn in every)
     if unseen > max(STALL_MS, 2 * max(turn.max_ms for turn in every)):
         yield (
-            f"A request took {unseen:,.0f} ms during a warm-up, which the figures leave out: raise "
-            "--seconds to see whether the server stalls now and then."
+            f"A request took {_once(unseen)} ms during a warm-up, which the figures leave out: "
+            "raise --seconds to see whether the server stalls now and then."
         )
     if count := sum(turn.unsent for turn in every):
         yield (
@@ -227,7 +270,7 @@ def search_finding(search: RateSearch, case: StoreCase, results: Turns) -> str:
         seconds = len(trials[outcome.rate]) * search.seconds
         result = (
             f"the highest rate that kept {goal} for {seconds:g} s is {outcome.rate:,} operations "
-            "a second"
+            f"a second{_cpu_text(trials[outcome.rate], ', with')}"
         )
     return f"{case.name}: {result}. {_search_limit(outcome, trials)}"
 

@@ -96,6 +96,10 @@ class Turn(Record):
     """Seconds from the start to the fault, if there was one."""
     warm_up_max_ms: float = 0.0
     """Longest latency during the warm-up. No other figure includes the warm-up."""
+    cpu_us_per_op: float | None = None
+    """CPU time of the whole server for each operation, in microseconds; None if it is unknown."""
+    cpu_problem: str = ""
+    """Why the CPU time is unknown, and what to do; "" if it is known or was not measured."""
 
     @property
     def per_second(self) -> float:

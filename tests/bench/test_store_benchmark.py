@@ -56,6 +56,13 @@ def timelines(result):
     return [plot for plot in result["plots"] if plot["title"].startswith("Timeline")]
 
 
+def has_ended(child):
+    try:
+        return child.status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True
+
+
 def refusal(*flags):
     """Return the exit code and the only error of a run that fails, without its password."""
     ran = engine("bench", "kv", *QUICK, *flags)
@@ -89,7 +96,8 @@ def test_every_combination_has_a_row_with_a_sample_for_each_round(tmp_path):
     rows = [tuple(case[name] for name in names) for case in result["cases"]]
     assert rows == [*product("ABCF", ("uniform", "zipfian"), (0, 2048), (1, 9))]
     for case in result["cases"]:
-        rates, *percentiles, (longest,) = (one["samples"] for one in case["metrics"].values())
+        keys = "ops_per_second", "p50_ms", "p99_ms", "p999_ms", "max_ms"
+        rates, *percentiles, (longest,) = (case["metrics"][key]["samples"] for key in keys)
         assert (len(rates), case["connections"]) == (2, min(case["clients"], 4))
         assert all(0 < a <= b <= c <= longest for a, b, c in zip(*percentiles, strict=True))
     assert [len(plot["series"]) for plot in timelines(result)] == [32, 32]
@@ -101,7 +109,7 @@ def test_table_and_page_are_made_without_the_store_of_the_environment(tmp_path, 
     monkeypatch.setenv("ENGINE_CLUSTER", str(tmp_path / "missing"))
     ran = engine("bench", "kv", *[flag for flag in QUICK if flag != "--no-html"], cwd=tmp_path)
     assert ran.code == 0, ran.err
-    assert re.search(r"ops/s +p50 ms +p99 ms +p99\.9 ms +max ms\nA zipfian 256 B, 8 cl", ran.out)
+    assert re.search(r"ops/s +p50 ms +p99 ms +p99\.9 ms +max ms.*\nA zipfian 256 B, 8 cl", ran.out)
     assert re.search("load generator was (not )?the limit", ran.out + ran.err)
     assert "Timeline of throughput" in (tmp_path / "bench-kv.html").read_text()
 
@@ -118,12 +126,6 @@ def test_fixed_rate_accounts_for_every_planned_request():
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_signal_leaves_no_process_and_ctrl_c_reports_the_finished_rounds(number, tmp_path):
-    def has_ended(child):
-        try:
-            return child.status() == psutil.STATUS_ZOMBIE
-        except psutil.NoSuchProcess:
-            return True
-
     flags = [*QUICK, "--rounds", "1000", "--seconds", "0.3", "--json", "--dir", str(tmp_path)]
     command = [sys.executable, "-m", "engine_cmd.main", "bench", "kv", *flags]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}

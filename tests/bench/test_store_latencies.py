@@ -11,7 +11,9 @@ import pytest
 from engine.bench import store_load
 from engine.bench.compare import compare_reports
 from engine.bench.results import from_json
+from engine.bench.store_cpu import CpuMeter
 from engine.bench.store_target import Target
+from engine.errors import RefusedError
 from engine.kv.messages import READ
 from engine.sansio import NEVER, SECOND
 from engine_cmd import layout
@@ -66,12 +68,20 @@ class Server(Target):
         self.is_clean = True
 
 
+class NoMeter(CpuMeter):
+    def _read(self):
+        raise RefusedError("it is simulated")
+
+    def close(self):
+        pass
+
+
 @pytest.fixture
 def server(monkeypatch, tmp_path):
     server = Server()
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("engine.bench.machine.busy_warnings", list)
-    monkeypatch.setattr(bench_kv, "_open_target", lambda *_: (server, None))
+    monkeypatch.setattr(bench_kv, "_open_target", lambda *_: (server, NoMeter(), None))
     monkeypatch.setattr(store_load, "monotonic_ns", lambda: server.now)
     for clock in "thread_time", "process_time":
         monkeypatch.setattr(store_load, clock, lambda: server.cpu)
@@ -104,9 +114,9 @@ def test_stall_in_one_round_counts_in_every_percentile(turn, server, bench, tmp_
     p99 = case["metrics"]["p99_ms"]["median"]
     assert p99 == pytest.approx(920, rel=0.01)  # the 21st of the queue, which gains 4 ms on each
     assert sorted(case["metrics"]["p99_ms"]["samples"])[:4] == [1] * 4
-    assert f"a p99 of {p99:.0f} ms" in result["findings"][0]
+    assert f"a p99 of {round(p99, -2):.0f} ms" in result["findings"][0]
     assert re.search(f"at least (980|1,000) ms in round {turn} ", "".join(result["findings"]))
-    assert f'"p99 ms">{p99:.0f}<' in (tmp_path / "bench-kv.html").read_text()
+    assert f'"p99 ms">{round(p99, -2):.0f}<' in (tmp_path / "bench-kv.html").read_text()
     assert [*curves(result, "(p99)")[0].values()] == [p99]
     assert curves(result, "distribution of reads")[0][100] == case["reads"]["p99_ms"] == p99
     assert from_json(result, "").cases[0].metric("p99_ms").overall == p99
@@ -151,8 +161,8 @@ def test_reads_and_writes_have_their_own_latencies(mix, write_ms, server, bench)
 def test_percentile_of_too_few_operations_is_only_in_json(count, shown, server, bench):
     server.capacity = 10_000
     flags = f"--mix C --rate {count} --rounds 1 --seconds 1"
-    text, result = bench(flags), bench(f"{flags} --json")
-    assert re.search(r"clients, \S+/s +\S+" + " +1" * shown + " +-" * (3 - shown) + " +1\n", text)
+    text, result, ones = bench(flags), bench(f"{flags} --json"), r" +1\.00"
+    assert re.search(r"clients, \S+/s +\S+" + ones * shown + " +-" * (3 - shown) + ones, text)
     assert ("a p99 of" in text, "raise --seconds" in text) == (shown >= 2, shown < 3)
     assert sum("against" in plot["title"] for plot in result["plots"]) == min(shown, 2)
     assert not shown or max(curves(result, "distribution")[0]) <= count / 5
@@ -174,9 +184,9 @@ def test_headline_tells_a_requested_rate_from_a_limit(flags, read_ms, words, ser
     assert words in bench(f"--mix C {flags} --json")["findings"][0]
 
 
-def test_tables_fit_a_narrow_terminal_in_one_piece(bench, monkeypatch):
+def test_tables_without_cpu_time_fit_a_narrow_terminal_in_one_piece(bench, monkeypatch):
     monkeypatch.setattr(layout, "terminal_width", lambda stream: 80)
-    tables = bench("--clients 1,256 --rounds 2").split("\n\n")[1:-1]
+    tables = bench("--clients 1,256 --rounds 2").split("\n\n")[2:-1]
     assert [table.count(" ms") for table in tables] == [4, 4, 4]
     assert max(len(line) for table in tables for line in table.splitlines()) <= 80
 
