@@ -106,7 +106,7 @@ class Metric(Record):
             return f"<{math.ceil(self.value):,}"
         if self.overall is not None or self.spread is None:
             return self.figure()
-        return f"{self.figure()} ±{self.spread:.0%}"
+        return f"{self.figure()} ±{float(f'{self.spread:.2g}'):.0%}"
 
 
 class Case(Record):

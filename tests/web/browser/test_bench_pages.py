@@ -41,7 +41,7 @@ COMMANDS = {
     "kv": ["kv", "--mix", "A", "--clients", "1,4", "--records", "100", "--seconds", "0.1"],
 }
 DOTS = """
-[...document.querySelectorAll('figure')].map(figure => {
+[...document.querySelectorAll('figure:not(#bars)')].map(figure => {
   const chart = figure.querySelector('.grid').getBoundingClientRect();
   const lines = [...figure.querySelectorAll('.chart polyline')];
   return {
@@ -54,6 +54,15 @@ DOTS = """
     })),
   };
 })
+"""
+FIRST_SCREEN = """
+(all => ({
+  answer: all('#verdict p').map(one => one.innerText),
+  names: all('#bars dt').map(one => one.innerText),
+  widths: all('#bars rect').map(one => one.getBoundingClientRect().width),
+  bottom: all('#bars')[0].getBoundingClientRect().bottom,
+  cut: all('.scroll').filter(one => one.scrollWidth > one.clientWidth).length,
+}))(selector => [...document.querySelectorAll(selector)])
 """
 
 
@@ -105,4 +114,26 @@ def test_page_shows_the_figures_and_loads_nothing(kind, tab, tmp_path, bytecode,
     (tmp_path / "a.json").write_text(ran.out)
     same = engine("bench", "compare", "a.json", "a.json", cwd=tmp_path)
     assert same.code in (0, 5)
-    assert "0 worse, 0 better" in same.out
+    assert not {"worse", "better"} & {line.split()[-1] for line in same.out.splitlines() if line}
+
+
+def test_first_screen_has_the_answer_the_verdict_and_a_bar_for_each_command(tab, tmp_path):
+    commands = ["sleep 0.2", "sleep 0.05", f"sleep 0.1 # {HOSTILE}"]
+    ran = engine("bench", "run", *commands, f"--input={__file__}", "--rounds=3", "--json", cwd=tmp_path)
+    result = json.loads(ran.out)
+    paths = [one for one in result["comparison"]["changes"] if one["metric"] == "path_seconds"]
+    times = [one for one in result["comparison"]["changes"] if one["metric"] == "seconds"]
+    for width, dark in ((1280, False), (390, True)):
+        tab.size(width, 800, dark=dark)
+        tab.open((tmp_path / "bench-run.html").as_uri())
+        check_layout(tab, width, dark=dark)
+        page = tab.run(FIRST_SCREEN)
+        assert page["answer"] == result["findings"][: len(page["answer"])]
+        assert "times as fast as" in page["answer"][-2]
+        assert page["answer"][-1] == result["comparison"]["summary"]
+        assert page["names"] == ["A (sleep 0.2)", "B (sleep 0.05)", "C"]
+        assert page["bottom"] < 800
+        assert page["cut"] == 0
+        for bar, *changes in zip(page["widths"][1:], paths, times, strict=True):
+            ratios = [pytest.approx(1 + one["change"], abs=0.01) for one in changes]
+            assert bar / page["widths"][0] in ratios
