@@ -14,7 +14,7 @@ from engine.bench.growth import Parameter, fill_in
 from engine.bench.job_inputs import check_repeatable
 from engine.bench.revision import Revision
 from engine.bench.rounds import Program, RunOutput, digest_of, run_folder
-from engine.bench.stopwatch import Launch, Measurement, last_lines, measure_alone
+from engine.bench.stopwatch import STOP_STEP, Launch, Measurement, last_lines, measure_alone
 from engine.errors import EngineError, NotFoundError
 from engine.mapreduce.scheduling.failure_tracker import describe_exit
 from engine.record import Record
@@ -108,7 +108,7 @@ def _check_exit(text: str, name: str, folder: Path, code: int, cwd: Path | None 
     is_pipeline = "|" in unquoted and not re.search(r"&&|;|\n", unquoted)
     if code == 0 or (code == BROKEN_PIPE and is_pipeline):
         return
-    reason = last_lines(folder / "stderr").rstrip(".") or "no message"
+    reason = last_lines(folder / "stderr").replace(STOP_STEP, "").rstrip(".") or "no message"
     advice = "correct it, or append `|| true` to the step that may fail"
     if cwd is not None:
         advice = "if the revision's folder lacks something, make it with --build"

@@ -37,6 +37,7 @@ Watch = Callable[[psutil.Process], float | None]
 the measured command, and returns the seconds until its next call."""
 
 LAUNCHER = Path(__file__).with_name("stopwatch_process.py")
+STOP_STEP = "kill -s STOP $$; "
 FOREIGN_WALL_MIN = 0.25
 """Shortest run, in seconds, for which the CPU use of other programs is reported. The kernel counts
 it in ticks of 10 ms, which is too coarse for shorter runs."""
@@ -237,7 +238,7 @@ def _request(
     can start the clocks there."""
     *command, last = launch.command
     request = {
-        "command": [*command, f"kill -s STOP $$; {last}" if launch.is_shell else last],
+        "command": [*command, STOP_STEP + last if launch.is_shell else last],
         "stops_itself": launch.is_shell,
         "environment": dict(launch.environment),
         "cwd": str(launch.cwd or Path.cwd()),

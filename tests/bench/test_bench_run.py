@@ -206,7 +206,7 @@ def test_markdown_keeps_commands_as_text_and_results_compare():
     [
         ("echo a > out", "echo b > out", "share the file"),
         ("echo a > ../out", "cat ../out", "share the file"),
-        ("flock ../lock true", "flock ../lock true", "share the file"),
+        ("flock 9 9< ..", "flock 9 9< ..", "share the file"),
         ("mkdir ../d; rm -r ../d", "cat ../d/file || true", "share the file"),
         ("true", f"if {IN_DUET}; then exit 9; fi", "a duet failed"),
         ("env -i nproc", "env -i nproc", "differs between the warm-up (A) and the duet"),
