@@ -7,12 +7,13 @@ only when both have answered.
 
 from __future__ import annotations
 
-import os
 import random
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, nullcontext
 from statistics import median
 from time import monotonic
+
+import psutil
 
 from engine.bench.compare import Comparison, MetricPair, compare_pairs
 from engine.bench.results import Metric
@@ -149,14 +150,14 @@ class Lockstep:
 
 @contextmanager
 def _running_on(core: int) -> Iterator[None]:
-    """Restrict this thread to the servers' core. Requests from another core make their CPU time
+    """Restrict the main thread to the servers' core. Requests from another core make their CPU time
     several times as noisy."""
-    allowed = allowed_cores()
-    os.sched_setaffinity(0, {core})
+    allowed, main_thread = sorted(allowed_cores()), psutil.Process()
+    main_thread.cpu_affinity([core])
     try:
         yield
     finally:
-        os.sched_setaffinity(0, allowed)
+        main_thread.cpu_affinity(allowed)
 
 
 def unknown_cpu_time(generator: LoadGenerator) -> RefusedError:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
@@ -80,5 +79,5 @@ def _pin(pids: list[int], core: int) -> None:
     for pid in pids:
         with suppress(psutil.NoSuchProcess):  # the meter notices a missing replica
             for thread in psutil.Process(pid).threads():
-                with suppress(ProcessLookupError):
-                    os.sched_setaffinity(thread.id, {core})
+                with suppress(psutil.NoSuchProcess):
+                    psutil.Process(thread.id).cpu_affinity([core])

@@ -11,19 +11,20 @@ from pathlib import Path
 
 import psutil
 import pytest
-from bench.test_store_benchmark import QUICK, SMALL, bench, has_ended, redis_server
+from bench.test_store_benchmark import QUICK, SMALL, bench, has_ended, interrupt, redis_server
 from kv.client_suite.deployments import DEPLOYMENTS
 from support import WATCHDOG, engine, eventually
 
 import engine as package
 from engine.bench import store_cpu
 from engine.bench.store_benchmark import StoreCase
+from engine.bench.store_builds import Build
 from engine.bench.store_cpu import Reading, RedisMeter, StoreMeter
 from engine.bench.store_engine import StoreTarget
 from engine.bench.store_load import LoadGenerator
 from engine.bench.store_lockstep import Lockstep
 from engine.bench.store_redis import RedisTarget
-from engine.bench.store_sides import OwnServer
+from engine.bench.store_sides import FreshStores, OwnServer
 from engine.bench.store_workload import MIXES, Load
 from engine.errors import RefusedError
 from engine.testing import TemporaryStore
@@ -254,6 +255,15 @@ def test_closing_waits_for_the_batch_that_was_sent(two_redis):
         assert generator.answered - before > 500  # with the writes that follow their reads
 
 
+def test_keys_are_removed_from_both_servers_after_ctrl_c(two_redis):
+    (old, a), (new, b) = two_redis
+
+    def have_keys():
+        return eventually(lambda: a.call("DBSIZE") == b.call("DBSIZE") == b":300\r\n")
+
+    interrupt(signal.SIGINT, have_keys, "--redis", new, "--against", old)
+
+
 def test_same_server_or_unknown_cpu_time_is_refused_before_any_write(two_redis):
     (url, a), (other, b) = two_redis
     b.call("ACL", "SETUSER", "default", "-info")
@@ -292,6 +302,19 @@ def test_users_store_is_compared_without_being_pinned_but_not_with_itself(tmp_pa
         (tmp_path / "link").symlink_to(store.cluster)
         ran = engine("bench", "kv", *flags, "--cluster", str(tmp_path / "link"))
         assert (ran.code, "Both sides are the server" in ran.out) == (2, True), ran.out
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux can pin")
+def test_every_thread_of_a_temporary_store_is_pinned():
+    core = max(os.sched_getaffinity(0))
+    with Build("this", [sys.executable]) as build:
+        side = FreshStores("this", build, {"replicas": 1}, 1, WATCHDOG)
+        side.start()
+        with side.serving(core) as generator:
+            ((_, _, pid, _),) = generator.meter.read().processes
+            threads = psutil.Process(pid).threads()
+            assert len(threads) > 1
+            assert all(os.sched_getaffinity(thread.id) == {core} for thread in threads)
 
 
 def test_build_with_slow_puts_is_worse(tmp_path):
