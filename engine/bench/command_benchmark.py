@@ -197,7 +197,7 @@ class CommandBenchmark:
 def _warnings_of(program: CommandProgram) -> Iterator[str]:
     costs = [run.measurement for run in program.turns]
     usual_cpu = median(cost.cpu for cost in costs)
-    first_cpu = 0.0 if program.has_compiled else program.warm_ups[0].measurement.cpu
+    first_cpu = 0.0 if program.has_inflated_warm_up else program.warm_ups[0].measurement.cpu
     if first_cpu > WARM_UP_FACTOR * usual_cpu + WARM_UP_SECONDS:
         yield (
             "the warm-up did far more work than the rounds; if they only reuse its results, "

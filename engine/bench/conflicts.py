@@ -38,6 +38,13 @@ def is_within(path: str, *folders: str) -> bool:
     return f"{path}/".startswith(tuple(f"{folder.rstrip('/')}/" for folder in folders))
 
 
+def changes_files(warm_up: WarmUp, work: Path) -> bool:
+    """Return whether a program has changed files outside `work`, which another could read."""
+    return any(
+        os.path.isabs(one) and not is_within(one, str(work)) for one in warm_up.whole.changed
+    )
+
+
 def find_conflict(warm_ups: Mapping[str, WarmUp], work: Path, tree: str | None) -> str:
     """Return why the programs, by name, cannot run at the same time, as in "A and B share the port
     8000", or "" if they can.

@@ -28,7 +28,7 @@ from engine.testing.crash.tree import Undecided
 from engine.testing.kill_tests.job_chaos.native_accesses import NAME_SERVICES
 from engine.testing.kill_tests.server_chaos.node_tracer import NodeTracer
 
-FILES_MAX = 1_000_000
+MANY_FILES, FILES_MAX = 1000, 1_000_000
 NAME_VERBS = frozenset(("create", "link", "mkdir", "remove", "rename"))
 FILE_VERBS = frozenset(("chmod", "chown", "lock", "open", "touch", "truncate"))
 
@@ -46,8 +46,9 @@ class Footprint(Record):
     """The addresses to which the run has connected, without those of its own processes."""
     gap: str = ""
     """Why the footprint is incomplete, or ""."""
-    has_compiled: bool = False
-    """Whether Python has written byte code, which later runs reuse."""
+    is_inflated: bool = False
+    """Whether the run has cost more than later ones, since Python has written byte code or many
+    files were traced."""
     cpu: float = 0.0
     """CPU time of the run, without that of the tracer."""
     code: int = 0
@@ -60,9 +61,10 @@ class Footprint(Record):
 _SETS = ("used", "changed", "executed", "servers")
 
 
-def traced_command(command: Sequence[str], result: Path) -> list[str]:
-    """Return a command that runs `command`, and saves its footprint for `read_footprint`."""
-    return [sys.executable, "-Pm", __name__, str(result), *command]
+def traced_command(command: Sequence[str], result: Path, *, with_reads: bool) -> list[str]:
+    """Return a command that runs `command`, and saves its footprint for `read_footprint`. Tracing
+    the files that it only reads can make it many times slower."""
+    return [sys.executable, "-Pm", __name__, str(result), "read" if with_reads else "", *command]
 
 
 def read_footprint(result: Path) -> Footprint:
@@ -76,9 +78,8 @@ def read_footprint(result: Path) -> Footprint:
 class Observer(CallObserver):
     """Collects a footprint. A failed attempt counts too, since it may succeed in another run."""
 
-    verbs = NAME_VERBS | FILE_VERBS | {"connect", "read", "trace"}
-
-    def __init__(self) -> None:
+    def __init__(self, read_verb: str) -> None:
+        self.verbs = NAME_VERBS | FILE_VERBS | {"connect", "trace", read_verb}
         self.tracer = NodeTracer(self, self.give_up, GRACE_SECONDS)
         self._used: set[str] = set()
         self._changed: set[str] = set()
@@ -96,7 +97,7 @@ class Observer(CallObserver):
             frozenset(self._executed),
             frozenset(address for address, name in self._peers.items() if name not in own),
             self._gap,
-            self._has_compiled,
+            self._has_compiled or len(self._used) > MANY_FILES,
             sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]),
             code,
         )
@@ -178,7 +179,7 @@ class Observer(CallObserver):
                         self._own_ports.add(f"the port {one.laddr.port}")
 
 
-def main(result: str, *command: str) -> None:
+def main(result: str, read_verb: str, *command: str) -> None:
     """Run the command, and save its footprint in the file `result`."""
     # Python may have changed its own environment, to choose a locale.
     entries = Path("/proc/self/environ").read_bytes().split(b"\0")
@@ -193,7 +194,7 @@ def main(result: str, *command: str) -> None:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
         os.killpg(0, signal.SIGTERM)
 
-    observer, code = Observer(), 1
+    observer, code = Observer(read_verb), 1
     signal.signal(signal.SIGTERM, pass_on)
     try:
         code = observer.tracer.run(start) or 0

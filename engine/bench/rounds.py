@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from engine.bench.compare import FIGURES
-from engine.bench.conflicts import WarmUp, find_conflict
+from engine.bench.conflicts import WarmUp, changes_files, find_conflict
 from engine.bench.critical_path import SAMPLE_SECONDS, SAMPLES_MIN, Interval, ThreadSampler
 from engine.bench.footprint import Footprint, read_footprint, traced_command
 from engine.bench.job_limits import TaskTime
@@ -101,7 +101,7 @@ class Program(ABC):
         self.warm_ups: list[Run] = []
         self.turns: list[Run] = []
         self.duets: list[Run] = []
-        self.is_short = self.has_compiled = False
+        self.is_short = self.has_inflated_warm_up = False
 
     @property
     def runs(self) -> list[Run]:
@@ -179,38 +179,47 @@ class RoundRunner:
         example over a file or a server. If they do, they never run at the same time. With a
         revision, raises UsageError unless each side has run its own code.
         """
-        old = new = Footprint()
+        old, new, conflict = Footprint(), Footprint(), ""
         for group in sorted(self.groups, key=lambda one: one in self._compared_groups)[::-1]:
             seeks_conflict = self._method == "auto" and group in self._duet_groups
-            if not seeks_conflict and not (self.revision and group in self._compared_groups):
+            if self.revision and group in self._compared_groups:
+                new = new.joined((last := self._trace(group[1], with_reads=True)).whole)
+                self.revision.supply(last.whole, group[1].paths)
+                old = old.joined((first := self._trace(group[0], with_reads=True)).whole)
+                warm_ups = {group[0].name: first, group[1].name: last}
+                conflict = find_conflict(warm_ups, self._work.resolve(), str(self.revision.tree))
+            elif seeks_conflict:
+                conflict = self._find_conflict(group)
+            else:
                 for program in group:
                     program.warm_ups.append(self._run_alone(program, "warm-up", ""))
-                continue
-            warm_ups: dict[str, WarmUp] = {}
-            if self.revision:
-                new = new.joined((last := self._trace(group[1])).whole)
-                self.revision.supply(last.whole, group[1].paths)
-                old = old.joined((first := self._trace(group[0])).whole)
-                warm_ups = {group[0].name: first, group[1].name: last}
-            else:
-                warm_ups = {program.name: self._trace(program) for program in group}
-            tree = str(self.revision.tree) if self.revision else None
-            if seeks_conflict and (found := find_conflict(warm_ups, self._work.resolve(), tree)):
-                self._end_duets(found)
+            if seeks_conflict and conflict:
+                self._end_duets(conflict)
         if self.revision:
             check_sides(self.revision, old, new)
             self.uses_a_change = uses_a_change(self.revision, old, new)
         runs = (program.warm_ups[0] for group in self.groups for program in group)
         self._round_seconds = sum(run.measurement.wall for run in runs)
 
-    def _trace(self, program: Program) -> WarmUp:
+    def _find_conflict(self, group: Sequence[Program]) -> str:
+        """Warm the programs up, and return why they cannot run at once, or "". The files that they
+        read are traced in a second run, and only if one of them has changed some."""
+        work = self._work.resolve()
+        for with_reads in (False, True):
+            warm_ups = {one.name: self._trace(one, with_reads=with_reads) for one in group}
+            conflict = find_conflict(warm_ups, work, None)
+            if conflict or not any(changes_files(one, work) for one in warm_ups.values()):
+                break
+        return conflict
+
+    def _trace(self, program: Program, *, with_reads: bool) -> WarmUp:
         """Warm a program up under the tracer, and return what it has used."""
         name, footprints = f"warm-up{program.label}", [Footprint()]
         self._progress(name)
 
         def measure(launch: Launch) -> Measurement:
             result = launch.folder / f"footprint-{len(footprints)}"
-            command = traced_command(launch.command, result)
+            command = traced_command(launch.command, result, with_reads=with_reads)
             cost = self._measure(launch._replace(command=command, is_shell=False))
             footprints.append(found := read_footprint(result))
             return cost._replace(cpu=found.cpu, code=found.code)
@@ -226,7 +235,7 @@ class RoundRunner:
                 raise
             run = self._run_alone(program, "warm-up", "")  # the tracer may be the cause
         program.warm_ups.append(run)
-        program.has_compiled = footprints[-1].has_compiled
+        program.has_inflated_warm_up |= footprints[-1].is_inflated
         return WarmUp(
             preparation, footprints[-1], max(run.measurement.tree, run.measurement.largest)
         )
