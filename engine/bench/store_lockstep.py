@@ -13,8 +13,6 @@ from contextlib import ExitStack, closing, contextmanager, nullcontext
 from statistics import median
 from time import monotonic
 
-import psutil
-
 from engine.bench.compare import Comparison, MetricPair, compare_pairs
 from engine.bench.results import Metric
 from engine.bench.schedule import GIVE_UP_ROUNDS, GIVE_UP_SECONDS, LOOKS
@@ -22,7 +20,7 @@ from engine.bench.stopwatch import duet_core, rotated
 from engine.bench.store_benchmark import StoreCase
 from engine.bench.store_cpu import TOO_SHORT, cpu_metric
 from engine.bench.store_load import LoadGenerator, warm_up_seconds
-from engine.bench.store_sides import FreshStores, Side
+from engine.bench.store_sides import FreshStores, Side, pin_thread
 from engine.errors import RefusedError
 from engine.record import Record
 from engine.runtime.system import CAN_PIN, allowed_cores
@@ -150,14 +148,14 @@ class Lockstep:
 
 @contextmanager
 def _running_on(core: int) -> Iterator[None]:
-    """Restrict the main thread to the servers' core. Requests from another core make their CPU time
+    """Restrict this thread to the servers' core. Requests from another core make their CPU time
     several times as noisy."""
-    allowed, main_thread = sorted(allowed_cores()), psutil.Process()
-    main_thread.cpu_affinity([core])
+    allowed = allowed_cores()
+    pin_thread(0, {core})
     try:
         yield
     finally:
-        main_thread.cpu_affinity(allowed)
+        pin_thread(0, allowed)
 
 
 def unknown_cpu_time(generator: LoadGenerator) -> RefusedError:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import os
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any
 
@@ -79,5 +80,14 @@ def _pin(pids: list[int], core: int) -> None:
     for pid in pids:
         with suppress(psutil.NoSuchProcess):  # the meter notices a missing replica
             for thread in psutil.Process(pid).threads():
-                with suppress(psutil.NoSuchProcess):
-                    psutil.Process(thread.id).cpu_affinity([core])
+                pin_thread(thread.id, {core})
+
+
+def pin_thread(thread: int, cores: Collection[int]) -> None:
+    """Restrict a thread to `cores`; 0 is the calling thread. Do nothing on macOS, or if the thread
+    has ended."""
+    if hasattr(os, "sched_setaffinity"):
+        try:
+            os.sched_setaffinity(thread, cores)
+        except ProcessLookupError:
+            return
