@@ -116,7 +116,7 @@ def _compare(argv: list[str]) -> int:
 
     reports = _read(flags.before), _read(flags.after)
     comparison = compare_reports(*reports, flags.threshold / 100, flags.judge or FIGURES)
-    answer = [*saved_answer(comparison), comparison.summary()]
+    answer = [*saved_answer(comparison, flags.before, flags.after), comparison.summary()]
     print_warnings(comparison.warnings)
     if flags.json:
         print_json({**comparison.to_json(), "error": None})

@@ -155,7 +155,7 @@ def run(
     check_repeatable(name for names in inputs for name in names)
     counts = flags.workers or ([cores] if parameter.name else _worker_counts(str(cores)))
     with bench_rounds.work_folder(flags.scratch) as work:
-        revision = bench_rounds.check_out(revision_name, flags.build, work)
+        revision = bench_rounds.check_out(flags, revision_name, flags.inputs, work)
         blank, sweeps = _blank_report(flags, kind, work), []
         for value, size, names in zip(parameter.values, sizes, inputs, strict=True):
             text = work / f"text-{size}"

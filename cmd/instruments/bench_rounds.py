@@ -59,20 +59,20 @@ def rules_of(flags: Namespace, is_compared: bool, advice: str) -> Rules:
     return Rules(flags.method or "auto", threshold / 100, flags.judge or FIGURES)
 
 
-def check_out(name: str | None, build: str | None, work: Path) -> Revision | None:
+def check_out(flags: Namespace, name: str | None, inputs: list[str], work: Path) -> Revision | None:
     """Check out the revision `name` below `work`, if there is one, and build both sides."""
     from engine.bench.command_runs import build_sides
     from engine.bench.revision import Revision
 
     if name is None:
-        if build is not None:
+        if flags.build is not None:
             raise UsageError(
                 "--build is for a revision: name one with --against, or use --prepare."
             )
         return None
-    revision = Revision(name, work)
-    if build:
-        build_sides(revision, build, work, show_progress)
+    revision = Revision(name, work, filled(flags, inputs))
+    if flags.build:
+        build_sides(revision, flags.build, work, show_progress)
     return revision
 
 

@@ -74,7 +74,7 @@ def run(flags: Namespace) -> int:
     parameter = bench_rounds.parameter_of(flags, [*flags.commands, *flags.prepare])
     rules = bench_rounds.rules_of(flags, len(commands) > 1, "give two commands, or --against")
     with bench_rounds.work_folder(flags.scratch) as work:
-        if revision := bench_rounds.check_out(flags.against, flags.build, work):
+        if revision := bench_rounds.check_out(flags, flags.against, flags.input, work):
             old, new = (one._replace(environment=revision.environment()) for one in commands)
             commands, rules = (
                 [old._replace(cwd=revision.cwd), new],

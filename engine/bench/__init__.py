@@ -1,7 +1,8 @@
 """Benchmarks of commands, jobs and stores: `engine bench` (docs/instruments/measuring.md).
 
 Every benchmark produces a `results.Report`. `page` and `markdown` display a report, `compare`
-compares two reports, `answers` words the result, and `machine` describes the computer.
+compares two reports with the statistics of `confidence`, `answers` words the result, and `machine`
+describes the computer.
 
 Two versions of a command or job are compared in two ways. In *turns* they run one after the other,
 each on all cores. In a *duet* they run at the same time on one core, so that noise affects both
@@ -18,4 +19,5 @@ alike.
   load with `engine.kernels.load`. `store_engine` and `store_redis` connect to the two kinds of
   server. `store_benchmark` runs the rounds and the failover test, and `store_search` chooses
   request rates. `store_latencies`, `store_report` and `store_plots` evaluate the results.
+  `store_cpu` reads a server's CPU time, and `store_lockstep` compares two servers by it.
 """

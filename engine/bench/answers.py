@@ -35,7 +35,11 @@ def ratio_sentence(change: Change, old_name: str, new_name: str) -> str:
         return f"{new_name} and {old_name} have no ratio, since one of their figures is 0."
     noise = ratio - bounds[0] if bounds else SINGLE_SAMPLE_NOISE * ratio
     times, *limits = (format_figure(one, noise) for one in ratios if one < math.inf)
-    span = " to ".join(limits) if limits[1:] else f"at least {''.join(limits)}"
+    span = (
+        " to ".join(limits)
+        if limits[1:] and not change.is_vague
+        else f"at least {''.join(limits[:1])}"
+    )
     is_cpu = figure_of(change.metric) == "cpu"
 
     def claim(factor: str) -> str:
@@ -45,6 +49,8 @@ def ratio_sentence(change: Change, old_name: str, new_name: str) -> str:
 
     if not bounds:
         return f"In a single round, whose noise is unknown, {claim(times)}."
+    if change.is_vague and not change.is_significant:
+        return f"The rounds vary too much to tell whether {claim(times)}."
     if bounds[0] > 1:
         return f"{claim(times)}; with 95% confidence, {span} times."
     tie = "needs measurably less CPU time" if is_cpu else "is measurably faster"
@@ -88,11 +94,11 @@ def speed_answer(
     return sentences, Bars(noun.capitalize(), [(first, [seconds]), *bars])
 
 
-def saved_answer(comparison: Comparison) -> list[str]:
+def saved_answer(comparison: Comparison, before: str, after: str) -> list[str]:
     """Return the sentence on the speed of two saved results, for the case where B does worst."""
     speeds = [one for one in comparison.changes if one.metric in SPEEDS]
     if not speeds or comparison.doubt:
         return []
     worst = max(speeds, key=lambda change: _cost_ratios(change)[0])
     scope = f"Where B does worst, in the row {worst.case}: " if speeds[1:] else ""
-    return [scope + ratio_sentence(worst, "A", "B")]
+    return [scope + ratio_sentence(worst, f"A ({before})", f"B ({after})")]

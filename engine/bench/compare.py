@@ -19,10 +19,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Sequence
-from functools import cache
-from statistics import fmean, variance
 from typing import Any
 
+from engine.bench.confidence import margin_of, trimmed_mean
 from engine.bench.results import (
     SINGLE_SAMPLE_NOISE,
     Case,
@@ -45,7 +44,6 @@ again as rounds are added. It applies to each of these tests."""
 CROSS_CHECK_ERROR_RATE = 0.002
 """Probability that any of the cross-checks, the noisier metrics that need not pass, reports a loss
 where there is none."""
-ROUNDS_PER_OUTLIER = 5
 FREE_CORES_RATIO = 1.15
 """If other programs left one of two benchmarks this many times as many free cores as the other,
 that may explain the verdict, and the comparison is left undecided."""
@@ -63,6 +61,7 @@ NOUNS = {
     "memory_mb": "total memory",
 }
 """Names of metrics in sentences. Other metrics go by the label of their column."""
+VAGUE_FACTOR = 10
 TINY = 1e-12
 
 
@@ -118,7 +117,7 @@ class Change(Record):
 
     @property
     def subject(self) -> str:
-        return f"{NOUNS.get(self.metric, self.label)} ({self.case})"
+        return f"{NOUNS.get(self.metric, self.label)} (row {self.case})"
 
     @property
     def precision(self) -> float:
@@ -126,6 +125,15 @@ class Change(Record):
         if self.change is None or self.bounds is None:
             return SINGLE_SAMPLE_NOISE
         return min(abs(self.change - bound) for bound in self.bounds)
+
+    @property
+    def is_significant(self) -> bool:
+        return self.bounds is not None and self.bounds[0] * self.bounds[1] > 0
+
+    @property
+    def is_vague(self) -> bool:
+        """Whether the interval is too wide to be worth printing, as with only two rounds."""
+        return self.bounds is not None and self.bounds[1] > VAGUE_FACTOR * (1 + (self.change or 0))
 
     def percent(self, share: float, sign: str = "") -> str:
         return format_percent(share, self.precision, sign)
@@ -142,6 +150,8 @@ class Change(Record):
         after = format_figure(self.after, self.precision * self.before)
         change = "" if self.change is None else self.percent(self.change, "+")
         bounds = " to ".join(self.percent(bound, "+") for bound in self.bounds or ())
+        if self.bounds and self.is_vague:
+            bounds = f"at least {self.percent(self.bounds[0], '+')}" if self.is_significant else "-"
         return [before, after, change, bounds, self.remark()]
 
     def remark(self) -> str:
@@ -208,8 +218,8 @@ class Comparison(Record):
         if doubted := [one for one in unknown if one.doubt]:
             one = doubted[0]
             return f"undecided: {one.subject}, since {one.doubt}; measure on an idle machine."
-        if any(one.loss_max is None for one in unknown):
-            return "undecided: too few rounds show the noise; measure with --rounds 5 or more."
+        if any(one.loss_max is None or one.is_vague for one in unknown):
+            return "undecided: too few rounds show the noise; measure with more --rounds."
         one = max(unknown, key=lambda change: change.loss_bounds()[1])
         return (
             f"undecided: the noise could hide a loss of {one.percent(one.loss_bounds()[1])} in "
@@ -336,11 +346,6 @@ def compare_pairs(
     ]
 
 
-def lower_bound(samples: list[float]) -> float:
-    """Return the lower confidence bound of the trimmed mean of two or more samples."""
-    return fmean(_trimmed(samples)) - _noise([samples], 2 * ERROR_RATE)
-
-
 def _judged_metrics(cases: list[Case]) -> dict[tuple[str, str], Metric]:
     return {(case.name, one.key): one for case in cases for one in case.metrics if one.better}
 
@@ -354,7 +359,7 @@ def _change(
         if old.is_bound or new.median > old.median:
             old = new = new._replace(samples=[new.median] * len(new.samples))
         pair = pair._replace(old=old, new=(new := new._replace(label=label)))
-    before, sign = fmean(_trimmed(old.samples)), -1 if new.better == "higher" else 1
+    before, sign = trimmed_mean(old.samples), -1 if new.better == "higher" else 1
     difference, bounds = _difference(pair, paired, alarm_level)
     loss, allowed = sign * difference, threshold * max(abs(before), pair.scale_min)
     verdict, loss_max, judged = "unknown", None, not pair.is_cross_check
@@ -387,12 +392,12 @@ def _difference(pair: MetricPair, paired: bool, level: float) -> tuple[float, li
     """Return the new figure minus the old one, and the two bounds of that difference, beyond which
     chance puts it with the probability `level`. A single round gives no bounds."""
     groups = [pair.old.samples, pair.new.samples]
-    before, after = (fmean(_trimmed(samples)) for samples in groups)
+    before, after = (trimmed_mean(samples) for samples in groups)
     sides = (-1, 1) if min(map(len, groups)) > 1 else ()
     if not paired:
-        return after - before, [after - before + side * _noise(groups, level) for side in sides]
+        return after - before, [after - before + side * margin_of(groups, level) for side in sides]
     logs = [math.log(max(b, TINY) / max(a, TINY)) for a, b in zip(*groups, strict=True)]
-    mean, noise = fmean(_trimmed(logs)), _noise([logs], level) if sides else 0.0
+    mean, noise = trimmed_mean(logs), margin_of([logs], level) if sides else 0.0
     ratios = (math.exp(min(mean + side * noise, -math.log(TINY))) for side in (0, *sides))
     difference, *bounds = (max(before, TINY) * (ratio - 1) for ratio in ratios)
     return difference, bounds
@@ -411,52 +416,6 @@ def _doubt_of_pass(pair: MetricPair, sign: int, threshold: float) -> str:
         if sign * (pair.new.overall - before) > threshold * abs(before):
             return "all rounds together are worse"
     return pair.doubt
-
-
-def _trimmed(samples: list[float]) -> list[float]:
-    """Return the sorted samples without the lowest and the highest fifth."""
-    cut = len(samples) // ROUNDS_PER_OUTLIER
-    return sorted(samples)[cut : len(samples) - cut]
-
-
-def _noise(groups: list[list[float]], level: float) -> float:
-    """Return the half-width of the confidence interval for the trimmed mean of one group of
-    samples, or for the difference between two groups. Chance exceeds it with the probability
-    `level`."""
-    errors = []
-    for samples in groups:
-        kept = _trimmed(samples)
-        winsorized = [min(max(sample, kept[0]), kept[-1]) for sample in samples]
-        squares = variance(winsorized) * (len(samples) - 1)
-        errors.append((squares / (len(kept) * (len(kept) - 1)), len(kept) - 1))
-    total = sum(error for error, _ in errors)
-    if not total:
-        return 0.0
-    degrees = 1 / sum((error / total) ** 2 / count for error, count in errors)
-    return t_critical(level, max(1, min(round(degrees), 1000))) * math.sqrt(total)
-
-
-@cache
-def t_critical(level: float, degrees: int) -> float:
-    """Return the value that |Student's t| exceeds with the probability `level`.
-
-    With t = √degrees · tan(angle), the density of the angle is proportional to a power of its
-    cosine, whose integral has a recurrence.
-    """
-
-    def integral(angle: float) -> float:
-        sine, cosine = math.sin(angle), math.cos(angle)
-        value = angle if degrees % 2 else sine
-        for power in range(3 - degrees % 2, degrees, 2):
-            value = (cosine ** (power - 1) * sine + (power - 1) * value) / power
-        return value
-
-    low, high = 0.0, math.pi / 2
-    wanted = (1 - level) * integral(high)
-    for _ in range(50):
-        middle = (low + high) / 2
-        low, high = (middle, high) if integral(middle) < wanted else (low, middle)
-    return math.sqrt(degrees) * math.tan(low)
 
 
 def _warnings(before: Report, after: Report) -> list[str]:

@@ -41,7 +41,7 @@ def is_within(path: str, *folders: str) -> bool:
 def changes_files(warm_up: WarmUp, work: Path) -> bool:
     """Return whether a program has changed files outside `work`, which another could read."""
     return any(
-        os.path.isabs(one) and not is_within(one, str(work)) for one in warm_up.whole.changed
+        os.path.isabs(one) and not is_within(one, str(work)) for one in warm_up.whole.lasting
     )
 
 
@@ -61,7 +61,7 @@ def find_conflict(warm_ups: Mapping[str, WarmUp], work: Path, tree: str | None) 
             return f"the files of {name} cannot be seen ({gap})"
         if servers := outside(one.whole.servers):
             return f"{name} uses a server that it did not start, at {min(servers)}"
-        if changed := outside(one.preparation.changed, tree or str(work)):
+        if changed := outside(one.preparation.lasting, tree or str(work)):
             return f"the preparation of {name} changes {_shown(min(changed))}"
     for first, second in permutations(warm_ups, 2):
         used = _with_folders(warm_ups[second].whole.used)

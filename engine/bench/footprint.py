@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from fcntl import LOCK_EX
 from importlib.util import source_from_cache
+from itertools import filterfalse
 from pathlib import Path
 
 import psutil
@@ -41,7 +42,10 @@ class Footprint(Record):
     changed: frozenset[str] = frozenset()
     """The resources that no other program may use at the same time: the files that the run has
     written, removed or locked, and the addresses that it has bound."""
-    executed: frozenset[str] = frozenset()
+    temporary: frozenset[str] = frozenset()
+    """Those of the changed files that existed neither before nor after the run."""
+    seen: frozenset[str] = frozenset()
+    """The files of which the run has only read the status."""
     servers: frozenset[str] = frozenset()
     """The addresses to which the run has connected, without those of its own processes."""
     gap: str = ""
@@ -53,18 +57,25 @@ class Footprint(Record):
     """CPU time of the run, without that of the tracer."""
     code: int = 0
 
+    @property
+    def lasting(self) -> frozenset[str]:
+        return self.changed - self.temporary
+
     def joined(self, other: Footprint) -> Footprint:
         sets = {name: getattr(self, name) | getattr(other, name) for name in _SETS}
         return self._replace(**sets, gap=self.gap or other.gap)
 
 
-_SETS = ("used", "changed", "executed", "servers")
+_SETS = ("used", "changed", "temporary", "seen", "servers")
 
 
-def traced_command(command: Sequence[str], result: Path, *, with_reads: bool) -> list[str]:
-    """Return a command that runs `command`, and saves its footprint for `read_footprint`. Tracing
-    the files that it only reads can make it many times slower."""
-    return [sys.executable, "-Pm", __name__, str(result), "read" if with_reads else "", *command]
+def traced_command(command: Sequence[str], result: Path, verb: str) -> list[str]:
+    """Return a command that runs `command`, and saves its footprint for `read_footprint`.
+
+    With the `verb` "read", the files that it only reads are traced too, and with "look" also those
+    whose status it reads. Either can make it many times slower.
+    """
+    return [sys.executable, "-Pm", __name__, str(result), verb, *command]
 
 
 def read_footprint(result: Path) -> Footprint:
@@ -83,7 +94,8 @@ class Observer(CallObserver):
         self.tracer = NodeTracer(self, self.give_up, GRACE_SECONDS)
         self._used: set[str] = set()
         self._changed: set[str] = set()
-        self._executed: set[str] = set()
+        self._new: set[str] = set()
+        self._seen: set[str] = set()
         self._peers: dict[str, str] = {}
         """The addresses to which the run has connected, each with the name of its resource."""
         self._own_ports: set[str] = set()
@@ -94,10 +106,11 @@ class Observer(CallObserver):
         return Footprint(
             frozenset(self._used),
             frozenset(self._changed),
-            frozenset(self._executed),
+            frozenset(filterfalse(os.path.lexists, self._new)),
+            frozenset(self._seen - self._used),
             frozenset(address for address, name in self._peers.items() if name not in own),
             self._gap,
-            self._has_compiled or len(self._used) > MANY_FILES,
+            self._has_compiled or len(self._used) + len(self._seen) > MANY_FILES,
             sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]),
             code,
         )
@@ -107,8 +120,7 @@ class Observer(CallObserver):
 
     def before_program(self, pid: int) -> None:
         with suppress(FileNotFoundError, ProcessLookupError):
-            self._executed.add(path := os.readlink(f"/proc/{pid}/exe"))
-            self._used.add(path)
+            self._used.add(path := os.readlink(f"/proc/{pid}/exe"))
             if os.geteuid() and os.stat(path).st_mode & (stat.S_ISUID | stat.S_ISGID):
                 self.give_up(f"{path} cannot gain its privileges under a tracer")
 
@@ -117,6 +129,9 @@ class Observer(CallObserver):
             self.give_up("it traces processes itself")
         elif call.verb == "connect" or call.name == "bind":
             self._add_address(call)
+        elif call.verb == "look":
+            if len(self._seen) < FILES_MAX:
+                self._seen.add(os.path.realpath(call.path()))
         elif call.verb in NAME_VERBS:
             for prefix in {"rename": ("", "new_"), "link": ("new_",)}.get(call.verb, ("",)):
                 folder, name = os.path.split(path := call.path(prefix))
@@ -141,8 +156,10 @@ class Observer(CallObserver):
                 self._used.add(os.path.realpath(source_from_cache(path)))
         elif len(self._used) < FILES_MAX:
             self._used.add(path)
-            if is_changed:
+            if is_changed and path not in self._changed:
                 self._changed.add(path)
+                if os.path.isabs(path) and not os.path.lexists(path):
+                    self._new.add(path)
         else:
             self.give_up(f"it uses more than {FILES_MAX:,} files")
 

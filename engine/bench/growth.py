@@ -8,7 +8,8 @@ from collections.abc import Mapping, Sequence
 from math import hypot
 from statistics import median
 
-from engine.bench.compare import NOUNS, lower_bound
+from engine.bench.compare import NOUNS
+from engine.bench.confidence import lower_bound
 from engine.bench.results import Case, Metric, Report, format_figure
 from engine.record import Record
 from engine.web.plots import Plot, Series

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from engine.bench import job_diagnosis, run_report
-from engine.bench.compare import Comparison, MetricPair, compare_pairs, lower_bound
+from engine.bench.compare import Comparison, MetricPair, compare_pairs
+from engine.bench.confidence import lower_bound
 from engine.bench.critical_path import job_path
 from engine.bench.growth import Parameter, add_growth
 from engine.bench.job_limits import FunctionTime, divide_time

@@ -83,7 +83,7 @@ PART_TEXTS = {
     ),
     TABLE: PartText(
         "the table",
-        "sorting, formatting and writing the table",
+        "sorting, formatting and writing the table, in threads",
         "Fewer rows (--top, --min-count), or a cheaper format or compression, may shorten it.",
     ),
     DISK: PartText(

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import filecmp
 import os
+from collections import defaultdict
 from collections.abc import Iterable
 from pathlib import Path
 
 from engine.bench.conflicts import is_within
 from engine.bench.footprint import Footprint
 from engine.bench.machine import filesystem
-from engine.bench.revision import Revision, is_program, untraceable
+from engine.bench.revision import Revision, is_compiled, is_program, untraceable
 from engine.errors import UsageError
 
 LIBRARY_FOLDERS = ("/site-packages/", "/dist-packages/")
+COMPILED_SUFFIXES = (".c", ".cc", ".cpp", ".go", ".h", ".hpp", ".pxd", ".pyx", ".rs", ".zig")
 ADVICE = (
     "make the command use the code in its current folder, as with PYTHONPATH=src or a relative "
     "path, and build or install it there with --build"
@@ -33,12 +35,36 @@ def check_sides(revision: Revision, old: Footprint, new: Footprint) -> None:
             f"Both sides run the same files, since none of the code is from {revision.name}: "
             f"{ADVICE}."
         )
+    _check_freshness(revision, new)
     kinds = filesystem(revision.tree), filesystem(revision.folder)
     if kinds[0] != kinds[1] and (written := revision.in_tree(new.changed)):
         raise UsageError(
             f"The working tree writes {written[0]} to {kinds[0]}, and {revision.name} to "
             f"{kinds[1]}: write into {{dir}}, or name a folder on {kinds[0]} with --scratch."
         )
+
+
+def _check_freshness(revision: Revision, new: Footprint) -> None:
+    """Raise UsageError if the working tree's build has kept a program that is older than a changed
+    source file, as a Makefile does that lacks a dependency."""
+    products = [
+        path
+        for path in revision.in_tree(new.used - new.changed)
+        if path not in revision.committed
+        and is_compiled(revision.tree / path)
+        and not revision.libraries_of(path)
+    ]
+    times = {path: (revision.tree / path).stat().st_mtime for path in products}
+    if not times or max(times.values()) >= revision.created_at:
+        return
+    newest = max(times, key=times.__getitem__)
+    for path in sorted(one for one in revision.committed if one.suffix in COMPILED_SUFFIXES):
+        source = revision.tree / path
+        if source.is_file() and source.stat().st_mtime > times[newest] and _differs(revision, path):
+            raise UsageError(
+                f"The working tree's {newest} is older than the change of {path}: give a --build "
+                "that rebuilds it, such as 'make -B'."
+            )
 
 
 def uses_a_change(revision: Revision, old: Footprint, new: Footprint) -> bool:
@@ -67,16 +93,25 @@ def _shared_program(revision: Revision, old: Footprint, new: Footprint) -> str:
     """Return a file with the project's code that the revision has run from outside its folder: from
     the working tree, from an installed copy, or from where the builds have put it."""
     for path in revision.in_tree(old.used):
-        if is_program(revision.tree / path) and not revision.libraries_of(path):
+        if revision.is_code(path) and not revision.libraries_of(path):
             return str(revision.tree / path)
-    modules = _importable(revision.committed)
+    modules, changed_code = _importable(revision.committed), defaultdict(list)
+    for path in revision.committed:
+        if is_program(revision.folder / path) and _differs(revision, path):
+            for file in (revision.folder / path, revision.tree / path):
+                if file.is_file() and (size := file.stat().st_size):
+                    changed_code[size].append(file)
     for name in sorted(old.used & new.used - old.changed - new.changed):
-        if is_within(name, str(revision.folder.parents[1])) or not os.path.isfile(name):
+        if is_within(name, str(revision.work)) or not os.path.isfile(name):
             continue
         if any(name.rpartition(folder)[2] in modules for folder in LIBRARY_FOLDERS):
             return name
         stats = os.stat(name)
-        if stats.st_size and stats.st_ctime >= revision.created_at and is_program(Path(name)):
+        is_new = stats.st_size and stats.st_ctime >= revision.created_at
+        if is_new and (os.access(name, os.X_OK) or is_program(Path(name))):
+            return name
+        copied = changed_code[stats.st_size] if not revision.in_tree([name]) else ()
+        if any(filecmp.cmp(name, file, shallow=False) for file in copied):
             return name
     return ""
 

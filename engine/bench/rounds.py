@@ -183,9 +183,9 @@ class RoundRunner:
         for group in sorted(self.groups, key=lambda one: one in self._compared_groups)[::-1]:
             seeks_conflict = self._method == "auto" and group in self._duet_groups
             if self.revision and group in self._compared_groups:
-                new = new.joined((last := self._trace(group[1], with_reads=True)).whole)
+                new = new.joined((last := self._trace(group[1], "look")).whole)
                 self.revision.supply(last.whole, group[1].paths)
-                old = old.joined((first := self._trace(group[0], with_reads=True)).whole)
+                old = old.joined((first := self._trace(group[0], "read")).whole)
                 warm_ups = {group[0].name: first, group[1].name: last}
                 conflict = find_conflict(warm_ups, self._work.resolve(), str(self.revision.tree))
             elif seeks_conflict:
@@ -205,21 +205,22 @@ class RoundRunner:
         """Warm the programs up, and return why they cannot run at once, or "". The files that they
         read are traced in a second run, and only if one of them has changed some."""
         work = self._work.resolve()
-        for with_reads in (False, True):
-            warm_ups = {one.name: self._trace(one, with_reads=with_reads) for one in group}
+        for verb in ("", "read"):
+            warm_ups = {one.name: self._trace(one, verb) for one in group}
             conflict = find_conflict(warm_ups, work, None)
             if conflict or not any(changes_files(one, work) for one in warm_ups.values()):
                 break
         return conflict
 
-    def _trace(self, program: Program, *, with_reads: bool) -> WarmUp:
-        """Warm a program up under the tracer, and return what it has used."""
+    def _trace(self, program: Program, verb: str) -> WarmUp:
+        """Warm a program up under the tracer, and return what it has used. `verb` is that of
+        `traced_command`."""
         name, footprints = f"warm-up{program.label}", [Footprint()]
         self._progress(name)
 
         def measure(launch: Launch) -> Measurement:
             result = launch.folder / f"footprint-{len(footprints)}"
-            command = traced_command(launch.command, result, with_reads=with_reads)
+            command = traced_command(launch.command, result, verb)
             cost = self._measure(launch._replace(command=command, is_shell=False))
             footprints.append(found := read_footprint(result))
             return cost._replace(cpu=found.cpu, code=found.code)

@@ -9,7 +9,7 @@ from itertools import pairwise
 from statistics import median
 from typing import Any
 
-from engine.bench.answers import speed_answer, speed_change
+from engine.bench.answers import ratio_sentence, speed_answer, speed_change
 from engine.bench.compare import Change, Comparison, MetricPair
 from engine.bench.machine import BUSY_SHARE
 from engine.bench.results import Metric, Report, Table
@@ -121,6 +121,10 @@ def add_speeds(
     if is_busy and is_estimate:
         prefix += "Estimated for an idle machine: "
     sentences[0] = prefix + sentences[0]
+    for name, own in others.items():  # without it, the answer would seem to deny the verdict
+        cpu = next(change for change in own if change.metric == "cpu_seconds")
+        if cpu.verdict == "worse" and not chosen[name].is_significant:
+            sentences.append(ratio_sentence(cpu, first, name))
     return report._replace(answer=sentences, findings=[*report.answer, *report.findings], bars=bars)
 
 
@@ -146,14 +150,17 @@ def add_comparison(
             "than the variation of the machine's speed."
         )
     details = details | {"method": method, "reason": rounds.obstacle, "rounds": rounds.finished}
-    answer = [*report.answer, comparison.summary()]
+    answer, findings = [*report.answer, comparison.summary()], [*report.findings, explanation]
     if revision := rounds.revision:
         details |= {"commit": revision.commit}
         if not rounds.uses_a_change:
             answer.append(f"No file that was read differs from {revision.name}.")
+        if copied := sorted(map(str, revision.borrowed)):
+            names = ", ".join(copied[:3]) + (f" and {len(copied) - 3:,} more" if copied[3:] else "")
+            findings.insert(0, f"Both sides have read the working tree's {names}.")
     return report._replace(
         answer=answer,
-        findings=[*report.findings, explanation],
+        findings=findings,
         warnings=[*comparison.warnings, *report.warnings],
         tables=(*report.tables, table._replace(title=title)),
         details={**(report.details or {}), "comparison": details | comparison.to_json()},

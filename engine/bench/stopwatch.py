@@ -305,11 +305,12 @@ def rotated[T](items: Sequence[T], turn: int) -> list[T]:
 
 
 def last_lines(path: Path, lines: int = 3) -> str:
-    """Return the last lines of an output file, for a message."""
+    """Return the last lines of an output file, for a message. Indented lines, such as those of a
+    stack, are left out."""
     try:
         with path.open("rb") as file:
             file.seek(max(0, file.seek(0, os.SEEK_END) - 4096))
             text = file.read().decode(errors="replace").strip()
     except FileNotFoundError:
         return ""
-    return " / ".join(text.splitlines()[-lines:])[-400:]
+    return " / ".join([line for line in text.splitlines() if line[:1].strip()][-lines:])[-400:]

@@ -112,7 +112,10 @@ def test_each_side_is_built_once_and_runs_its_own_program(tmp_path):
     result = against("./app", f"--build={build}", "--same-output", code=1)
     assert result["findings"][0].startswith("The outputs are not equal")
     assert (tmp_path / "builds").read_text() == "v1\nv1\n"
-    assert "make" in against("./app", code=2)["error"]
+    assert "git does not track" in against("./app", code=2)["error"]
+    os.utime("app", (0, 0))
+    stale = against("./app", "--build=[ -e app ] || cc -o app app.c", code=2)["error"]
+    assert "src/app is older than the change of src/app.c" in stale
 
 
 def test_revision_gets_the_data_and_the_script_that_it_lacks(tmp_path):
@@ -122,13 +125,31 @@ def test_revision_gets_the_data_and_the_script_that_it_lacks(tmp_path):
     )
     write({"new.py": script, "data/a.csv": "a", "../beside/b.csv": "b", "out/old.csv": "c"})
     os.symlink(tmp_path / "beside", "link")
-    command = f"{PYTHON} new.py; cat ../beside/b.csv; echo > out/log"
+    command = f"{PYTHON} new.py; cat ../beside/b.csv; echo > out/log; ls data; [ -e flag.csv ]"
+    write({"data/listed": "", "flag.csv": ""})
     result = against(command, "--same-output", code=UNDECIDED)
     assert (result["outputs_equal"], result["comparison"]["method"]) == (True, "duet")
+    assert any("read the working tree's data/a.csv, new.py" in one for one in result["findings"])
+
+
+def test_input_that_looks_like_code_is_data():
+    write({"env/dump.sql": "select 1"})
+    command = f"{PYTHON} main.py; cat env/dump.sql"
+    assert "--input" in against(command, code=2)["error"]
+    assert against(command, "--input=env/*.sql", "--same-output", code=UNDECIDED)["outputs_equal"]
+
+
+def test_packages_of_a_workspace_lead_to_each_side():
+    commit({"packages/own/run.sh": "echo old", ".gitignore": "node_modules"})
+    write({"packages/own/run.sh": "echo new", "node_modules/other/run.sh": ""})
+    os.mkdir("node_modules/@scope")
+    os.symlink("../../packages/own", "node_modules/@scope/own")
+    command = "cd node_modules; sh other/run.sh; sh @scope/own/run.sh"
+    assert not against(command, "--same-output", code=1)["outputs_equal"]
 
 
 def test_preparation_may_change_its_own_side():
-    result = against(f"{PYTHON} main.py", "--prepare=touch stamp", code=UNDECIDED)
+    result = against(f"{PYTHON} main.py", "--prepare=touch stamp; rm $(mktemp)", code=UNDECIDED)
     assert result["comparison"]["method"] == "duet"
 
 
@@ -160,6 +181,12 @@ def installed_copy(tree):
     return f"PYTHONPATH=env/lib/site-packages {PYTHON} bench/run.py", f"{tree}/{place}"
 
 
+def copy_elsewhere(tree):
+    commit({"bench/run.py": MAIN})
+    write({"../copy/package/sizes.py": SMALL})
+    return f"PYTHONPATH=../copy {PYTHON} bench/run.py", "copy/package/sizes.py"
+
+
 def absolute_path(tree):
     return f"{PYTHON} '{tree}/main.py'", "Both sides run the same file"
 
@@ -183,7 +210,7 @@ def optional_build_product(tree):
 @pytest.mark.parametrize(
     "set_up",
     [
-        *(editable_install, installed_copy, absolute_path),
+        *(editable_install, installed_copy, copy_elsewhere, absolute_path),
         *(installed_tool, new_script_alone, optional_build_product),
     ],
 )
@@ -194,9 +221,9 @@ def test_sides_that_run_the_same_files_are_refused(set_up, tree):
 
 
 def test_builds_that_install_into_one_place_are_refused(tmp_path):
-    commit({"tool.sh": "true", "run.sh": f"sh {tmp_path}/tool.sh"})
-    error = against("sh run.sh", f"--build=cp tool.sh {tmp_path}", code=2)["error"]
-    assert f"the same file, {tmp_path}/tool.sh" in error
+    commit({"tool.sh": "true", "run.sh": f"sh {tmp_path}/tool"})
+    error = against("sh run.sh", f"--build=install tool.sh {tmp_path}/tool", code=2)["error"]
+    assert f"the same file, {tmp_path}/tool:" in error
 
 
 @pytest.mark.parametrize(

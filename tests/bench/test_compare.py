@@ -10,7 +10,15 @@ from pathlib import Path
 
 import pytest
 
-from engine.bench.compare import compare_cases, compare_reports, t_critical
+from engine.bench.answers import ratio_sentence
+from engine.bench.compare import (
+    Comparison,
+    MetricPair,
+    compare_cases,
+    compare_pairs,
+    compare_reports,
+)
+from engine.bench.confidence import t_critical
 from engine.bench.machine import busy_warnings
 from engine.bench.page import HEAD
 from engine.bench.results import Case, Metric, Report, to_json
@@ -62,8 +70,9 @@ def test_only_a_change_beyond_noise_and_threshold_counts(compare, after, flags, 
 def test_table_shows_change_and_noise(compare):
     _, out, err = compare(report([100, 101, 99], size=1), report([70, 71, 69], size=2))
     answer, verdict, _, _, row, _ = out.splitlines()
-    assert answer == "A is 1.43 times as fast as B; with 95% confidence, 1.37 to 1.49 times."
-    assert verdict == "worse: MB/s (2 workers) by 30%."
+    assert answer.startswith("A (a.json) is 1.43 times as fast as B (b.json); with 95% confidence")
+    assert answer.endswith(", 1.37 to 1.49 times.")
+    assert verdict == "worse: MB/s (row 2 workers) by 30%."
     assert " ".join(row.split()[2:]) == "MB/s 100 70 -30% -33% to -27% worse"
     assert err == "engine: warning: size differs: 1 in A, 2 in B.\n"
 
@@ -111,6 +120,14 @@ def test_noise_that_could_hide_a_loss_is_named_with_advice(compare):
     assert (code, "could hide a loss of 70% in MB/s" in out, "--rounds" in out) == (5, True, True)
     assert "-70% to +70%" in out
     assert out.startswith("Neither is measurably faster")
+
+
+def test_interval_that_says_nothing_is_not_printed():
+    old, new = (Metric("seconds", "seconds", one, "lower") for one in ([1, 1], [1, 4]))
+    (change,) = compare_pairs([MetricPair("B", old, new)], 0.05)
+    assert ratio_sentence(change, "A", "B").startswith("The rounds vary too much to tell")
+    assert change.cells()[-2:] == ["-", "undecided"]
+    assert "too few rounds" in Comparison([change], []).summary()
 
 
 def test_only_the_chosen_figures_of_saved_results_decide(compare):

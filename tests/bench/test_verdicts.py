@@ -95,7 +95,7 @@ def compare(monkeypatch, tmp_path):
     def alone(_, program, purpose, *rest):
         return run(purpose, draw.gauss(1, 0.12), False, **versions[program.name])
 
-    def trace(runner, program, with_reads):
+    def trace(runner, program, verb):
         program.warm_ups.append(alone(runner, program, "warm-up"))
         return WarmUp(Footprint(), Footprint(), 0)
 
