@@ -25,6 +25,7 @@ MODULES = {
     "faults": "jobs.faults",
     "hyperfine": "jobs.against_hyperfine",
     "verdicts": "jobs.compare_verdicts",
+    "cpu_verdicts": "store.cpu_verdicts",
     "store": "store.throughput",
     "requests": "store.request_targets",
     "costs": "store.costs",

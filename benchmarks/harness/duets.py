@@ -10,18 +10,14 @@ commands.
 from __future__ import annotations
 
 import argparse
-import os
 import shutil
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from statistics import median
-
-import psutil
 
 from engine.bench.compare import Change, compare_cases
 from engine.bench.results import Case, Metric
-from engine.bench.stopwatch import duet_core, rotated
+from engine.bench.stopwatch import duet_core, pin_processes, rotated
 from engine.runtime.system import CAN_PIN
 from engine.web.plots import format_number
 from harness.targets import Target
@@ -45,15 +41,8 @@ def add_against(parser: argparse.ArgumentParser) -> None:
 
 
 def pin(pids: Iterable[int], turn: int) -> None:
-    """Pin all threads of these processes to the core that is used in round `turn`. Do nothing on
-    systems that cannot pin."""
-    if not CAN_PIN:
-        return
-    for pid in pids:
-        with suppress(psutil.NoSuchProcess):
-            for thread in psutil.Process(pid).threads():
-                with suppress(ProcessLookupError):
-                    os.sched_setaffinity(thread.id, {duet_core(turn)})
+    """Pin all threads of these processes to the core that is used in round `turn`."""
+    pin_processes(pids, duet_core(turn))
 
 
 def duet[T](measure: Callable[[T], float], sides: Sequence[T], turn: int) -> list[float]:

@@ -36,6 +36,7 @@ examples:
   engine bench mr my_job.py books --profile
   engine bench mr new.py books --against old.py
   engine bench kv  # a temporary store
+  engine bench kv --against old/bin/engine
   engine bench kv --json > before.json
   engine bench compare before.json after.json
 """

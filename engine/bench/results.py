@@ -68,6 +68,8 @@ class Metric(Record):
     """True if the figure is only an upper bound, since the quantity is too small to measure."""
     is_shown: bool = True
     """False if only the JSON has the metric."""
+    rounding: float | None = None
+    """Relative noise by which the figure is rounded instead of its own."""
 
     @property
     def median(self) -> float:
@@ -91,6 +93,8 @@ class Metric(Record):
     @property
     def noise(self) -> float:
         """The absolute uncertainty of the figure, for rounding it."""
+        if self.rounding is not None:
+            return self.rounding * abs(self.value)
         return abs(self.median) * (SINGLE_SAMPLE_NOISE if self.spread is None else self.spread)
 
     def figure(self) -> str:

@@ -16,7 +16,7 @@ import select
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -26,9 +26,11 @@ from engine.closeable import Closeable
 from engine.errors import EngineError
 from engine.record import Record
 from engine.runtime.system import (
+    CAN_PIN,
     allowed_cores,
     descendants_of,
     is_in_disk_wait,
+    pin_thread,
     proportional_memory_of,
 )
 
@@ -208,6 +210,15 @@ def duet_core(turn: int) -> int:
     """Return the core on which the commands of round `turn` run together. It depends on the pid
     too, so that benchmarks that run side by side tend to use different cores."""
     return rotated(sorted(allowed_cores()), os.getpid() + turn)[0]
+
+
+def pin_processes(pids: Iterable[int], core: int) -> None:
+    """Restrict all threads of those of these processes that still run to one core."""
+    for pid in pids if CAN_PIN else ():
+        with suppress(psutil.NoSuchProcess):
+            for thread in psutil.Process(pid).threads():
+                with suppress(ProcessLookupError):
+                    pin_thread(thread.id, {core})
 
 
 def _measure(

@@ -20,10 +20,10 @@ from engine.bench.stopwatch import duet_core, rotated
 from engine.bench.store_benchmark import StoreCase
 from engine.bench.store_cpu import TOO_SHORT, cpu_metric
 from engine.bench.store_load import LoadGenerator, warm_up_seconds
-from engine.bench.store_sides import FreshStores, Side, pin_thread
+from engine.bench.store_sides import FreshStores, Side
 from engine.errors import RefusedError
 from engine.record import Record
-from engine.runtime.system import CAN_PIN, allowed_cores
+from engine.runtime.system import CAN_PIN, allowed_cores, pin_thread
 
 BATCHES_PER_SECOND = 40
 """Least number of batches for each planned second. The noise depends on their number, so a

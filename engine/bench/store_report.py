@@ -64,18 +64,20 @@ def _cpu(turns: list[Turn]) -> Metric | None:
 
 
 def _longest(turns: list[Turn], kinds: Sequence[str] = KINDS) -> Metric:
-    return Metric("max_ms", "max ms", [latencies_of(turns, *kinds).max_ms])
+    rounding = _percentiles(turns, kinds)[-1].rounding
+    return Metric("max_ms", "max ms", [latencies_of(turns, *kinds).max_ms], rounding=rounding)
 
 
 def _failover(turns: list[Turn]) -> Metric:
     return Metric("failover_ms", "failover ms", [turn.failover_ms for turn in turns], "lower")
 
 
-def _percentiles(turns: list[Turn], kinds: Sequence[str] = KINDS) -> Iterator[Metric]:
+def _percentiles(turns: list[Turn], kinds: Sequence[str] = KINDS) -> list[Metric]:
+    """Return the percentiles. Those of the tail are rounded alike, so that they stay in order."""
     rounds = [latencies_of([turn], *kinds) for turn in turns]
     total = Latencies.total(rounds)
-    for key, name, share in PERCENTILES:
-        yield Metric(
+    middle, *tail = (
+        Metric(
             key,
             f"{name} ms",
             [latencies.percentile_ms(share) for latencies in rounds],
@@ -83,6 +85,9 @@ def _percentiles(turns: list[Turn], kinds: Sequence[str] = KINDS) -> Iterator[Me
             overall=total.percentile_ms(share),
             too_few=total.reliable_ms(share) is None,
         )
+        for key, name, share in PERCENTILES
+    )
+    return [middle, *(one._replace(rounding=tail[0].spread) for one in tail)]
 
 
 def _figures(latencies: Latencies) -> dict[str, float | None]:

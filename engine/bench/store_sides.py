@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
-import psutil
-
+from engine.bench.stopwatch import pin_processes
 from engine.bench.store_builds import Build
 from engine.bench.store_cpu import StoreMeter
 from engine.bench.store_engine import StoreTarget
@@ -66,7 +64,7 @@ class FreshStores(Side):
     def serving(self, core: int | None) -> Iterator[LoadGenerator]:
         cluster, pids = self._build.await_store()
         if core is not None:
-            _pin(pids, core)
+            pin_processes(pids, core)
         with (
             StoreTarget(cluster, timeout=self._timeout) as target,
             StoreMeter(cluster, timeout=self._timeout) as meter,
@@ -74,20 +72,3 @@ class FreshStores(Side):
             target.name = self.name
             yield LoadGenerator(target, self._keys, meter=meter)
         self._build.remove_store()
-
-
-def _pin(pids: list[int], core: int) -> None:
-    for pid in pids:
-        with suppress(psutil.NoSuchProcess):  # the meter notices a missing replica
-            for thread in psutil.Process(pid).threads():
-                pin_thread(thread.id, {core})
-
-
-def pin_thread(thread: int, cores: Collection[int]) -> None:
-    """Restrict a thread to `cores`; 0 is the calling thread. Do nothing on macOS, or if the thread
-    has ended."""
-    if hasattr(os, "sched_setaffinity"):
-        try:
-            os.sched_setaffinity(thread, cores)
-        except ProcessLookupError:
-            return

@@ -319,6 +319,13 @@ CAN_PIN = IS_LINUX
 """Whether a process can be restricted to one core."""
 
 
+def pin_thread(thread: int, cores: set[int]) -> None:
+    """Restrict a thread to `cores`; 0 is the calling thread. Do nothing on macOS. Raises
+    ProcessLookupError if the thread has ended."""
+    if hasattr(os, "sched_setaffinity"):
+        os.sched_setaffinity(thread, cores)
+
+
 def allowed_cores() -> set[int]:
     """Return the numbers of the cores on which this process may run."""
     if hasattr(os, "sched_getaffinity"):

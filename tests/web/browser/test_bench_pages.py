@@ -119,7 +119,9 @@ def test_page_shows_the_figures_and_loads_nothing(kind, tab, tmp_path, bytecode,
 
 def test_first_screen_has_the_answer_the_verdict_and_a_bar_for_each_command(tab, tmp_path):
     commands = ["sleep 0.2", "sleep 0.05", f"sleep 0.1 # {HOSTILE}"]
-    ran = engine("bench", "run", *commands, f"--input={__file__}", "--rounds=3", "--json", cwd=tmp_path)
+    ran = engine(
+        "bench", "run", *commands, f"--input={__file__}", "--rounds=3", "--json", cwd=tmp_path
+    )
     result = json.loads(ran.out)
     paths = [one for one in result["comparison"]["changes"] if one["metric"] == "path_seconds"]
     times = [one for one in result["comparison"]["changes"] if one["metric"] == "seconds"]
