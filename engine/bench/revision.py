@@ -129,6 +129,8 @@ class Revision:
         command's `words` names. What a word names by an absolute path stays where it is. Raises
         UsageError for a build product, unless both sides were built.
         """
+        if footprint.gap:
+            raise untraceable(self.name, footprint.gap)
         tracked = set(map(Path, listed(self.tree, "--cached", "--recurse-submodules")))
         unignored = tracked | set(map(Path, listed(self.tree, "--others", "--exclude-standard")))
         named = {os.path.abspath(word) for word in words if not os.path.isabs(word)}

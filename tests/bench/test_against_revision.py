@@ -201,6 +201,10 @@ def new_script_alone(tree):
     return f"{PYTHON} new.py", "none of the code is from main"
 
 
+def debugger(tree):
+    return f"{PYTHON} -c 'import ctypes, main; ctypes.CDLL(None).ptrace(0, 0, 0, 0)'", "traces"
+
+
 def optional_build_product(tree):
     commit({"run.sh": "if [ -e app ]; then sh app; fi"})
     write({"app": "#!/bin/sh"})
@@ -211,7 +215,7 @@ def optional_build_product(tree):
     "set_up",
     [
         *(editable_install, installed_copy, copy_elsewhere, absolute_path),
-        *(installed_tool, new_script_alone, optional_build_product),
+        *(debugger, installed_tool, new_script_alone, optional_build_product),
     ],
 )
 def test_sides_that_run_the_same_files_are_refused(set_up, tree):

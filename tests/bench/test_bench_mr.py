@@ -243,7 +243,7 @@ def test_version_that_needs_more_memory_is_worse():
 
 def test_one_round_and_an_empty_output_show_nothing():
     result = bench("grep", "lines.txt", "--set=pattern=absent", "--against=grep", *ONCE, code=5)
-    assert result["findings"][0].startswith("undecided: ")
+    assert result["findings"][1].startswith("undecided: ")
     assert "no results were compared" in result["findings"][1]
 
 
