@@ -167,8 +167,9 @@ def run(
                 parameter.label(value, ""), job_flags, names or [str(text)], None, work, revision
             )
             sweep: Sweep = [versions(row._replace(workers=workers)) for workers in counts]
-            if not flags.workers:
-                sweep = with_default_run(sweep, versions(row), show_progress)
+            # With the single worker of a small input, a comparison would miss lost parallelism.
+            if not flags.workers and flags.against is None:
+                sweep = with_default_run(sweep, versions(row)[0], show_progress)
             sweeps.append(sweep)
         benchmark = JobBenchmark(
             sweeps, parameter, rules._replace(revision=revision), work, show_progress

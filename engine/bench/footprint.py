@@ -150,6 +150,8 @@ class Observer(CallObserver):
     def _add(self, path: str, *, is_changed: bool) -> None:
         if path.startswith("/proc/") and not path.startswith("/proc/sys/"):
             return
+        if path.endswith(" (deleted)"):  # a file without a name, whose number may be used again
+            return
         if "/__pycache__" in path or path.startswith(f"{sys.pycache_prefix}/"):
             self._has_compiled |= is_changed
             with suppress(ValueError):

@@ -34,24 +34,19 @@ Sweep = Sequence[Versions]
 without `--workers` that differs from all of them comes first."""
 
 
-def with_default_run(sweep: Sweep, default: Versions, progress: Callable[[str], None]) -> Sweep:
-    """Return the sweep with `default`, the versions that run without `--workers`.
+def with_default_run(sweep: Sweep, default: JobProgram, progress: Callable[[str], None]) -> Sweep:
+    """Return the sweep with `default`, the job that runs without `--workers`.
 
-    They run once to show their choice. If it is that of the last row, they replace this row and
-    take its name. With a single worker they never do, since they may run without ZeroMQ.
+    It runs once to show its choice. If that is the one of the last row, it replaces this row and
+    takes its name. With a single worker it never does, since it may run without ZeroMQ.
     """
-    for version in default[::-1]:
-        if version.cwd:  # a revision gets its data only in the warm-up
-            version.workers = default[-1].workers
-            continue
-        progress(name := f"first warm-up{version.label}")
-        version.find_workers(name)
+    progress(name := f"first warm-up{default.label}")
+    default.find_workers(name)
     most = sweep[-1][-1]
-    if most.workers == 1 or any(version.workers != most.workers for version in default):
-        return [default, *sweep]
-    for version in default:
-        version.name_row(most.setting)
-    return [*sweep[:-1], default]
+    if most.workers == 1 or default.workers != most.workers:
+        return [[default], *sweep]
+    default.name_row(most.setting)
+    return [*sweep[:-1], [default]]
 
 
 def _main_row(sweep: Sweep) -> Versions:

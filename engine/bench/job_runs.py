@@ -94,7 +94,7 @@ class JobProgram(Program):
         measure([sys.executable, "-Pc", f"import {probes.__name__}"], self._work, self._environment)
 
     def prepare(self, folder: Path, in_duet: bool) -> Launch:
-        return self._launch(folder, "tasks" if in_duet else "", in_duet=in_duet)
+        return self._launch(folder, "tasks" if in_duet else "")
 
     def read_output(self, name: str, folder: Path, measurement: Measurement) -> RunOutput:
         output = self._digest_output(folder, _read_summary(name, folder, measurement.code))
@@ -115,10 +115,9 @@ class JobProgram(Program):
             _read_summary(name, folder, measure_alone(self._launch(folder, "profile")).code)
             return read_profile(folder)
 
-    def _launch(self, folder: Path, probe: str, *, in_duet: bool = False) -> Launch:
+    def _launch(self, folder: Path, probe: str) -> Launch:
         own = self._verb(folder)
-        # On the single core of a duet, the job would choose one worker.
-        if not self.is_default or (in_duet and self.workers > 1):
+        if not self.is_default:
             own.append(f"--workers={self.workers}")
         environment = self._environment | {PROBE_VARIABLE: f"{probe}:{folder}" if probe else ""}
         return Launch(

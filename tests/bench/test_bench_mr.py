@@ -244,7 +244,7 @@ def test_version_that_needs_more_memory_is_worse():
 def test_one_round_and_an_empty_output_show_nothing():
     result = bench("grep", "lines.txt", "--set=pattern=absent", "--against=grep", *ONCE, code=5)
     assert result["findings"][1].startswith("undecided: ")
-    assert "no results were compared" in result["findings"][1]
+    assert "no results were compared" in result["findings"][2]
 
 
 def test_default_is_every_core_and_books_are_repeated(folder):
@@ -486,13 +486,12 @@ def test_growth_does_not_mix_choices_of_workers():
 
 @needs_duets
 @pytest.mark.usefixtures("two_cores")
-@pytest.mark.parametrize(("size", "row"), [("100K", "default workers"), ("17M", "2 workers")])
-def test_duet_has_the_workers_of_the_default_run(commands, size, row):
-    flags = f"--size={size}", "--against=wordcount", "--method=duet"
-    changes = bench_on_two_cores("mr", *flags, code=5)["comparison"]["changes"]
-    assert [one["case"] for one in changes if one["metric"] == "path_seconds"] == [row]
-    first_duet = commands()[2 + len({one["case"] for one in changes}) * 2]
-    assert ("--workers" in first_duet) == (size == "17M")
+def test_jobs_are_compared_in_duets_with_all_workers_even_on_a_small_input():
+    comparison = bench_on_two_cores("mr", "--size=100K", "--against=wordcount", code=5)[
+        "comparison"
+    ]
+    paths = [one["case"] for one in comparison["changes"] if one["metric"] == "path_seconds"]
+    assert (paths, comparison["reason"]) == (["2 workers"], "")
 
 
 def test_printed_tables_are_compared_without_their_times(tmp_path):
