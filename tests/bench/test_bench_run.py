@@ -260,7 +260,8 @@ def test_own_server_allows_duets_unless_both_need_its_port():
 
 
 def test_log_byte_code_and_temporary_files_are_not_shared(folder):
-    code = "import os, tempfile; tempfile.TemporaryFile(); os.fchmod(os.memfd_create('a'), 0o600)"
+    code = "import ctypes, os, tempfile; tempfile.TemporaryFile()\n"
+    code += "os.fchmod(ctypes.CDLL(None).memfd_create(b'a', 0), 0o600)"
     (folder / "module.py").write_text(code)
     command = f"echo > /dev/stderr; env -i {sys.executable} -Sc 'import module' > /dev/null"
     arguments = "bench", "run", command, command, "--rounds=1"
