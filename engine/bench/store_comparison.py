@@ -52,7 +52,9 @@ def _rows(rounds: Lockstep, comparison: Comparison) -> list[Case]:
         changes = by_case[case.name].changes
         for side, letter in enumerate(LETTERS):
             metrics = [
-                metric._replace(overall=change.after if side else change.before)
+                metric._replace(
+                    overall=change.after if side else change.before, rounding=change.precision
+                )
                 for metric, change in zip(rounds.metrics(case, side), changes, strict=True)
             ]
             note = "; ".join(map(_change_text, changes)) if side else ""
