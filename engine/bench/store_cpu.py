@@ -162,8 +162,12 @@ class StoreMeter(CpuMeter):
         if not self._groups:
             self._connect()
         begin = monotonic()
-        statuses = [one for group in self._groups.values() for one in self._statuses(group)]
-        counters = [dict(status.counters) for status in statuses]
+        parts = {part: self._statuses(group) for part, group in self._groups.items()}
+        statuses = [one for own in parts.values() for one in own]
+        # The controller's requests are no operations: the load itself asks it for the shards.
+        counters = [
+            dict(one.counters) for p, own in parts.items() if p != CONTROLLER for one in own
+        ]
         return Reading(
             frozenset((one.group, one.member, one.pid, one.clients) for one in statuses),
             sum(dict(status.figures)["process_cpu_ms"] for status in statuses) / 1000,

@@ -132,7 +132,8 @@ def test_cpu_time_of_a_store_is_that_of_all_its_processes(groups):
 
 
 @pytest.mark.parametrize("name", DEPLOYMENTS)
-def test_cpu_time_of_each_deployment_is_known(name, tmp_path, any_duration):
+def test_cpu_time_of_each_deployment_is_known(name, tmp_path, any_duration, monkeypatch):
+    monkeypatch.setattr(store_cpu, "FOREIGN_SHARE", 0)
     with DEPLOYMENTS[name](tmp_path) as started:
         with store_generator(started.cluster.removesuffix("/client")) as generator:
             assert cpu_seconds(generator) is not None, generator.meter.problem
