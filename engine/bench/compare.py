@@ -132,7 +132,7 @@ class Change(Record):
 
     @property
     def is_vague(self) -> bool:
-        """Whether the interval is too wide to be worth printing, as with only two rounds."""
+        """Return whether the interval is too wide to print, as it is after only two rounds."""
         return self.bounds is not None and self.bounds[1] > VAGUE_FACTOR * (1 + (self.change or 0))
 
     def percent(self, share: float, sign: str = "") -> str:

@@ -43,7 +43,7 @@ class Footprint(Record):
     """The resources that no other program may use at the same time: the files that the run has
     written, removed or locked, and the addresses that it has bound."""
     temporary: frozenset[str] = frozenset()
-    """Those of the changed files that existed neither before nor after the run."""
+    """The changed files that existed neither before nor after the run."""
     seen: frozenset[str] = frozenset()
     """The files of which the run has only read the status."""
     servers: frozenset[str] = frozenset()
@@ -51,7 +51,7 @@ class Footprint(Record):
     gap: str = ""
     """Why the footprint is incomplete, or ""."""
     is_inflated: bool = False
-    """Whether the run has cost more than later ones, since Python has written byte code or many
+    """True if the run has cost more than later ones, since Python has written byte code or many
     files were traced."""
     cpu: float = 0.0
     """CPU time of the run, without that of the tracer."""

@@ -44,7 +44,7 @@ times the total time of their warm-up runs."""
 SHORT_SECONDS = SAMPLES_MIN * SAMPLE_SECONDS
 """A program whose last run was shorter is not sampled, which would disturb it and show nothing."""
 QUICK_ROUND_SECONDS, QUICK_ROUNDS_SHOWN = 0.2, 50
-"""Of rounds that are shorter than this, only one in this many is shown as progress."""
+"""Rounds of less than 0.2 s are too many to show: the progress line names every 50th."""
 
 
 class Rules(Record):

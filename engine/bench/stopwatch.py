@@ -145,7 +145,7 @@ class Launch(Record):
     watches: Sequence[Watch] = ()
     cwd: Path | None = None
     is_shell: bool = False
-    """Whether the command is a shell, with its script as the last argument."""
+    """True if the command is a shell, with its script as the last argument."""
 
 
 class Launchers(Closeable):

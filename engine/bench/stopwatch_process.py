@@ -105,7 +105,7 @@ def kill_children(group: int) -> int:
 
 
 class Child:
-    """One run of a command. It is started while signals are blocked."""
+    """The process of one measured command. The caller blocks signals while it is started."""
 
     def __init__(self, request: dict[str, Any]) -> None:
         self._request, self._io = request, own_figures("io")

@@ -55,7 +55,7 @@ class Reading(Record):
     foreign_seconds: float = 0.0
     """Time spent on commands that the load generator never sends."""
     has_child: bool = False
-    """Whether a child process runs, whose CPU time is reported only when it ends."""
+    """True if a child process runs, whose CPU time is reported only when it ends."""
 
     def continues(self, earlier: Reading) -> bool:
         """Return whether the same processes have run since an earlier reading."""

@@ -58,9 +58,9 @@ class Lockstep:
         self.finished: list[dict[StoreCase, list[Cost]]] = []
         are_temporary = all(isinstance(side, FreshStores) for side in sides)
         self.is_at_once = "elapsed" not in figures
-        """Whether both servers work on a batch at the same time, and so delay each other."""
+        """True if both servers work on a batch at the same time, and so delay each other."""
         self.is_pinned = CAN_PIN and are_temporary and self.is_at_once
-        """Whether all replicas share one core, and so see the same speed of the machine."""
+        """True if all replicas share one core, and so see the same speed of the machine."""
 
     def run(self, total: int | None, progress: Callable[[str], None]) -> None:
         """Run `total` rounds. With None, add rounds until there is a verdict or a limit is reached.
