@@ -33,6 +33,7 @@ RANDOM_FOLDER = Edit(
     "the folder's name is random, and a finding names its loss",
     {"k2f8x1qa": "…", "before the rename\n": "before the rename\n  lost    data\n…\n"},
 )
+ANSWER_FIRST = Edit("a report begins with its answer", {"wordcount on": "…\nwordcount on"})
 
 WHOLE_PAGES = {
     "docs/jobs/batches": "mapreduce/test_batches.py",
@@ -45,7 +46,6 @@ WHOLE_PAGES = {
     "docs/jobs/programs": "mapreduce/loading/test_sent_values.py",
     "docs/jobs/words": "project/test_documentation.py",
     "docs/jobs/writing": "project/test_documentation.py",
-    "docs/tutorial": "project/test_manual.py",
 }
 """Pages that run as they are printed, each with the file whose test runs today's page."""
 
@@ -85,6 +85,7 @@ STEPS: dict[str, list[Step | Command]] = {
         Program(5, "[(…)]\nb'done' None b'report/03' [b'report/02', b'report/03']\nb'done'"),
         Program(7, "b'30'"), Program(11, "b'host-a'"),
     ],
+    "docs/tutorial": [Session(n, edit=ANSWER_FIRST if n == 2 else None) for n in range(9)],
 }  # fmt: skip
 """The steps for the other pages."""
 

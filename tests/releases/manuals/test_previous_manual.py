@@ -65,11 +65,11 @@ def test_examples_print_their_results(page: str) -> None:
 def test_page_runs_here_unless_its_test_has_the_same_examples(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    page, blocks = "docs/tutorial", blocks_of_page("docs/tutorial")
+    page, blocks = "docs/jobs/words", blocks_of_page("docs/jobs/words")
     for today, tests, is_covered in (
         (blocks, WHOLE_PAGES[page], True),
         (blocks[:-1], WHOLE_PAGES[page], False),
-        (blocks, "project/test_documentation.py", False),
+        (blocks, "project/test_manual.py", False),
     ):
         monkeypatch.setitem(globals(), "blocks_of", lambda _, today=today: today)
         monkeypatch.setitem(WHOLE_PAGES, page, tests)
