@@ -41,7 +41,7 @@ def is_within(path: str, *folders: str) -> bool:
 def changes_files(warm_up: WarmUp, work: Path) -> bool:
     """Return whether a program has changed files outside `work`, which another could read."""
     return any(
-        os.path.isabs(one) and not is_within(one, str(work)) for one in warm_up.whole.lasting
+        os.path.isabs(one) and not is_within(one, str(work)) for one in warm_up.whole.changed
     )
 
 
