@@ -36,7 +36,7 @@ def add_arguments(parser: Parser) -> None:
     parser.description, parser.epilog = DESCRIPTION, EXAMPLES
     parser.usage = "%(prog)s [INPUT …] [OPTION …]"
     parser.set_defaults(app="count", profile=False)
-    parser.set_defaults(against=None, build=None, threshold=None, judge=None, method=None)
+    parser.set_defaults(against=None, build=None, data=[], threshold=None, judge=None, method=None)
     bench_jobs.add_arguments(parser, "5")
     help_text = "also measure writing the table, to a temporary file in the format of this name"
     parser.option("--out", "FILE", help_text, default="")

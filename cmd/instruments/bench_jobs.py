@@ -124,6 +124,7 @@ def check_page(flags: Namespace) -> ResultFile:
     page = job_result_file(
         "--html", flags.page, PAGE, requests, force=flags.force, makes_folder=False
     )
+    page.check_inputs(bench_rounds.filled(flags, flags.data))
     if flags.books is not None:
         page.check_inputs([f"{flags.books}/*.txt"])
     return page

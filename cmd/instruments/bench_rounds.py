@@ -31,9 +31,14 @@ VALUES_MAX = 100
 
 
 def comparison_flags(parser: Parser) -> None:
-    """Add `--build`, `--threshold`, `--judge` and `--method`."""
+    """Add `--build`, `--data`, `--threshold`, `--judge` and `--method`."""
     help_text = "with a revision, run this once in its folder and once in the working tree, untimed"
     parser.option("--build", "COMMAND", help_text)
+    help_text = (
+        "with a revision, a file, folder or glob that holds no code or results of either side, "
+        "such as inputs that git ignores; repeatable"
+    )
+    parser.repeatable("--data", "PATH", help_text)
     threshold_flag(parser, None)
     judge_flag(parser)
     help_text = (
@@ -69,8 +74,10 @@ def check_out(flags: Namespace, name: str | None, inputs: list[str], work: Path)
             raise UsageError(
                 "--build is for a revision: name one with --against, or use --prepare."
             )
+        if flags.data:
+            raise UsageError("--data is for a revision: name one with --against.")
         return None
-    revision = Revision(name, work, filled(flags, inputs))
+    revision = Revision(name, work, filled(flags, [*inputs, *flags.data]))
     if flags.build:
         build_sides(revision, flags.build, work, show_progress)
     return revision

@@ -63,7 +63,8 @@ def add_arguments(parser: Parser) -> None:
 
 def check_page(flags: Namespace) -> ResultFile:
     commands = bench_rounds.filled(flags, [*flags.commands, *flags.prepare, flags.build or ""])
-    return page_file(flags, [*bench_rounds.filled(flags, flags.input), *words_of(commands)])
+    inputs = bench_rounds.filled(flags, [*flags.input, *flags.data])
+    return page_file(flags, [*inputs, *words_of(commands)])
 
 
 def run(flags: Namespace) -> int:

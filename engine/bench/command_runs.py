@@ -111,7 +111,7 @@ def _check_exit(text: str, name: str, folder: Path, code: int, cwd: Path | None 
     reason = last_lines(folder / "stderr").replace(STOP_STEP, "").rstrip(".") or "no message"
     advice = "correct it, or append `|| true` to the step that may fail"
     if cwd is not None:
-        advice = "if the revision's folder lacks something, make it with --build"
+        advice = "if the revision's folder lacks a file, use --build or --data"
     elif code in NOT_STARTED:
         advice = "put each command with its arguments in one pair of quotes, and check its name"
     elif code == BROKEN_PIPE:

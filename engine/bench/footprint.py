@@ -12,6 +12,7 @@ import signal
 import socket
 import stat
 import sys
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from fcntl import LOCK_EX
@@ -32,6 +33,8 @@ from engine.testing.kill_tests.server_chaos.node_tracer import NodeTracer
 MANY_FILES, FILES_MAX = 1000, 1_000_000
 NAME_VERBS = frozenset(("create", "link", "mkdir", "remove", "rename"))
 FILE_VERBS = frozenset(("chmod", "chown", "lock", "open", "touch", "truncate"))
+CLOCK_TICK = 0.01
+"""The times of files may lag behind the clock by this many seconds."""
 
 
 class Footprint(Record):
@@ -44,6 +47,10 @@ class Footprint(Record):
     written, removed or locked, and the addresses that it has bound."""
     temporary: frozenset[str] = frozenset()
     """The changed files that existed neither before nor after the run."""
+    read: frozenset[str] = frozenset()
+    """The files that the run has opened for reading before it changed them, if it did."""
+    written: frozenset[str] = frozenset()
+    """The files that the run has modified and left behind."""
     seen: frozenset[str] = frozenset()
     """The files of which the run has only read the status."""
     servers: frozenset[str] = frozenset()
@@ -66,7 +73,7 @@ class Footprint(Record):
         return self._replace(**sets, gap=self.gap or other.gap)
 
 
-_SETS = ("used", "changed", "temporary", "seen", "servers")
+_SETS = ("used", "changed", "temporary", "read", "written", "seen", "servers")
 
 
 def traced_command(command: Sequence[str], result: Path, verb: str) -> list[str]:
@@ -95,11 +102,12 @@ class Observer(CallObserver):
         self._used: set[str] = set()
         self._changed: set[str] = set()
         self._new: set[str] = set()
+        self._read: set[str] = set()
         self._seen: set[str] = set()
         self._peers: dict[str, str] = {}
         """The addresses to which the run has connected, each with the name of its resource."""
         self._own_ports: set[str] = set()
-        self._gap, self._has_compiled = "", False
+        self._gap, self._has_compiled, self._began = "", False, time.time() - CLOCK_TICK
 
     def footprint(self, code: int) -> Footprint:
         own = self._changed | self._own_ports
@@ -107,6 +115,8 @@ class Observer(CallObserver):
             frozenset(self._used),
             frozenset(self._changed),
             frozenset(filterfalse(os.path.lexists, self._new)),
+            frozenset(self._read),
+            frozenset(filter(self._is_written, self._changed)),
             frozenset(self._seen - self._used),
             frozenset(address for address, name in self._peers.items() if name not in own),
             self._gap,
@@ -114,6 +124,9 @@ class Observer(CallObserver):
             sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]),
             code,
         )
+
+    def _is_written(self, path: str) -> bool:
+        return os.path.isfile(path) and os.stat(path).st_ctime >= self._began
 
     def give_up(self, reason: str) -> None:
         self._gap = self._gap or reason
@@ -144,8 +157,17 @@ class Observer(CallObserver):
             is_changed = call.verb not in ("open", "lock") or bool(flags & mask)
             if is_changed and call.verb == "open":  # not /dev/null, nor a file without a name
                 is_changed = not (os.path.isdir(path) or Path(path).is_char_device())
+            if call.verb == "open" and not flags & (os.O_WRONLY | os.O_TRUNC):
+                self._add_read(path, is_changed=is_changed)
             self._add(path, is_changed=is_changed)
         yield from ()
+
+    def _add_read(self, path: str, *, is_changed: bool) -> None:
+        """Note a file that is opened for reading, unless it is an empty one such as a lock."""
+        if path not in self._changed and len(self._read) < FILES_MAX:
+            with suppress(OSError):
+                if os.path.getsize(path) or not is_changed:
+                    self._read.add(path)
 
     def _add(self, path: str, *, is_changed: bool) -> None:
         if path.startswith("/proc/") and not path.startswith("/proc/sys/"):

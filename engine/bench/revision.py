@@ -81,7 +81,9 @@ class Revision:
         self.cwd.mkdir(parents=True, exist_ok=True)
         self.is_built = False
         found = (path for one in inputs for path in (one, *glob.glob(one, recursive=True)))
-        self._inputs = {Path(path).resolve() for path in found} - {Path.cwd(), *Path.cwd().parents}
+        self._data = {Path(path).resolve() for path in found}
+        self._inputs = self._data - {Path.cwd(), *Path.cwd().parents}
+        self._tracked = set(map(Path, listed(self.tree, "--cached", "--recurse-submodules")))
         self.borrowed: set[Path] = set()
         """The files that `supply` has copied since the command reads them, relative to `folder`."""
         add_repository(self.tree, self.commit, self.folder)
@@ -122,18 +124,24 @@ class Revision:
         file = self.tree / path
         return self._inputs.isdisjoint((file, *file.parents)) and is_program(file)
 
+    def is_data(self, file: Path) -> bool:
+        """Return whether the user has declared a file as data. pytest's cache needs no declaration,
+        since it saves no work."""
+        if file.is_relative_to(self.folder):
+            file = self.tree / file.relative_to(self.folder)
+        return ".pytest_cache" in file.parts or not self._data.isdisjoint((file, *file.parents))
+
     def supply(self, footprint: Footprint, words: Collection[str]) -> None:
         """Give the revision what it lacks of the files that the working tree's run has used.
 
-        Data that git does not track is copied, and so is a new script or input that one of the
-        command's `words` names. What a word names by an absolute path stays where it is. Raises
-        UsageError for a build product, unless both sides were built.
+        Declared data is copied, and so is a new script or input that one of the command's `words`
+        names. What a word names by an absolute path stays where it is. Raises UsageError for any
+        other file that git does not track, since it may hold results of the working tree's code.
         """
         if footprint.gap:
             raise untraceable(self.name, footprint.gap)
-        tracked = set(map(Path, listed(self.tree, "--cached", "--recurse-submodules")))
-        unignored = tracked | set(map(Path, listed(self.tree, "--others", "--exclude-standard")))
-        named = {os.path.abspath(word) for word in words if not os.path.isabs(word)}
+        unignored = set(map(Path, listed(self.tree, "--others", "--exclude-standard")))
+        named = self._named(words)
         shared = [os.path.realpath(word) for word in words if os.path.isabs(word)]
         shared = [path for path in shared if not is_within(str(self.tree), path)]
         self._add_links(named)
@@ -145,39 +153,65 @@ class Revision:
                 or self.libraries_of(path)
             ):
                 continue
-            if str(source) in footprint.changed:
-                if source.parent.is_dir():
-                    target.parent.mkdir(parents=True, exist_ok=True)
-                if str(source) in named and source.is_file() and not is_program(source):
-                    self._copy(path)
+            is_named = not named.isdisjoint(map(str, (source, *source.parents)))
+            is_changed = str(source) in footprint.changed
+            if is_changed and source.parent.is_dir():
+                target.parent.mkdir(parents=True, exist_ok=True)
+            if source.is_dir() and is_named and not is_changed:
+                target.mkdir(parents=True, exist_ok=True)
             elif not self.is_code(path):
-                if source.is_file() and (str(source) in named or path not in tracked):
+                if source.is_file() and str(source) in footprint.read:
+                    self._supply_data(path, is_named=is_named, is_changed=is_changed)
+            elif (path in self._tracked or path in unignored) and not is_compiled(source):
+                if str(source) in named and not is_changed:
                     self._borrow(path)
-            elif path in unignored and not is_compiled(source):
-                if str(source) in named:
-                    self._borrow(path)
-            elif not self.is_built and path not in tracked:
+            elif not (self.is_built or is_changed or path in self._tracked):
                 raise UsageError(
                     f"The working tree runs {path}, which git does not track: give the command "
-                    "that makes it with --build, or name it with --input if it is data."
+                    "that makes it with --build, or name it with --data if it is no program."
                 )
-        self._add_seen(footprint, tracked)
+        seen = self.in_tree(footprint.seen)
+        self._add_unread(path for path in seen if self.is_data(self.tree / path))
 
-    def _add_seen(self, footprint: Footprint, tracked: Collection[Path]) -> None:
-        """Add the untracked data that the working tree's run has only checked for or listed."""
+    def _named(self, words: Iterable[str]) -> set[str]:
+        """Return what the words name by relative paths, without the folders that contain code."""
+        relative = (word for word in words if not os.path.isabs(word))
+        paths = (path for word in relative for path in (word, *glob.glob(word)))
+        sources = (path for path in self._tracked if SOURCE_SUFFIX.fullmatch(path.suffix))
+        folders = {Path.cwd(), *Path.cwd().parents}
+        folders |= {self.tree / one for one in {one for path in sources for one in path.parents}}
+        return set(map(os.path.abspath, paths)).difference(map(str, folders))
+
+    def _supply_data(self, path: Path, *, is_named: bool, is_changed: bool) -> None:
+        source = self.tree / path
+        if is_named or (self.is_data(source) and path not in self._tracked):
+            (self._copy if is_changed else self._borrow)(path)
+        elif path not in self._tracked and source.stat().st_ctime <= self.created_at:
+            raise UsageError(
+                f"The working tree reads {path}, which git does not track: name it or its folder "
+                "with --data if it is an input, or delete it if it is a cache of results."
+            )
+
+    def add_seen(self, footprint: Footprint) -> bool:
+        """Add the untracked data that the working tree's run has only checked for or listed, and
+        return whether there was any."""
         paths = self.in_tree(footprint.seen)
         for folder in self.in_tree(footprint.used):
             with suppress(OSError):  # most are no folders
                 paths += [folder / name for name in os.listdir(self.tree / folder)]
-        for path in set(paths).difference(self.in_tree(footprint.changed)):
+        return self._add_unread(set(paths).difference(self.in_tree(footprint.changed)))
+
+    def _add_unread(self, paths: Iterable[Path]) -> bool:
+        has_added = False
+        for path in set(paths) - self._tracked:
             source = self.tree / path
-            if path in tracked or os.path.lexists(self.folder / path) or self.libraries_of(path):
+            if os.path.lexists(self.folder / path) or self.libraries_of(path):
                 continue
             if os.access(source, os.R_OK) and source.is_file() and not self.is_code(path):
-                if source.stat().st_size > COPIED_BYTES_MAX:
-                    self._link(path)
-                else:
-                    self._copy(path)
+                add = self._link if source.stat().st_size > COPIED_BYTES_MAX else self._copy
+                add(path)
+                has_added = True
+        return has_added
 
     def _add_links(self, named: Collection[str]) -> None:
         """Link to what a relative path of the command may reach: untracked links and libraries."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 import filecmp
 import os
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 from pathlib import Path
 
-from engine.bench.conflicts import is_within
+from engine.bench.conflicts import WarmUp, is_within
 from engine.bench.footprint import Footprint
 from engine.bench.machine import filesystem
 from engine.bench.revision import Revision, is_compiled, is_program, untraceable
@@ -16,6 +16,9 @@ from engine.errors import UsageError
 
 LIBRARY_FOLDERS = ("/site-packages/", "/dist-packages/")
 COMPILED_SUFFIXES = (".c", ".cc", ".cpp", ".go", ".h", ".hpp", ".pxd", ".pyx", ".rs", ".zig")
+BUILT_SUFFIXES = (*COMPILED_SUFFIXES, ".cs", ".hs", ".java", ".kt", ".scala", ".swift")
+SHELL_SUFFIXES = frozenset(("", ".bash", ".sh", ".zsh"))
+SYSTEM_FOLDERS = ("/bin", "/lib", "/sbin", "/usr/bin", "/usr/lib", "/usr/libexec", "/usr/sbin")
 ADVICE = (
     "make the command use the code in its current folder, as with PYTHONPATH=src or a relative "
     "path, and build or install it there with --build"
@@ -35,6 +38,7 @@ def check_sides(revision: Revision, old: Footprint, new: Footprint) -> None:
             f"Both sides run the same files, since none of the code is from {revision.name}: "
             f"{ADVICE}."
         )
+    _check_changed_code(revision, old, new)
     _check_freshness(revision, new)
     kinds = filesystem(revision.tree), filesystem(revision.folder)
     if kinds[0] != kinds[1] and (written := revision.in_tree(new.changed)):
@@ -42,6 +46,62 @@ def check_sides(revision: Revision, old: Footprint, new: Footprint) -> None:
             f"The working tree writes {written[0]} to {kinds[0]}, and {revision.name} to "
             f"{kinds[1]}: write into {{dir}}, or name a folder on {kinds[0]} with --scratch."
         )
+
+
+def check_repeats(revision: Revision, written: Set[str], warm_up: WarmUp) -> None:
+    """Raise UsageError if a run uses one of the files that the runs before it have `written`."""
+    reused = written & (warm_up.run.read | warm_up.run.seen) - warm_up.preparation.changed
+    for file in map(Path, sorted(reused)):
+        if not revision.is_data(file):
+            shown = file.relative_to(revision.folder) if revision.folder in file.parents else file
+            raise UsageError(
+                f"A run uses {shown} from the run before, and so may skip work: delete it before "
+                "each run, as with --prepare, or name it or its folder with --data if it may stay."
+            )
+
+
+def _check_changed_code(revision: Revision, old: Footprint, new: Footprint) -> None:
+    """Raise UsageError if changed code that neither side runs may be part of something that they
+    share: a server, or an installed program."""
+    changed = [
+        path
+        for path in sorted(revision.committed)
+        if _differs(revision, path) and (path.suffix in BUILT_SUFFIXES or revision.is_code(path))
+    ]
+    unmeasured = [path for path in changed if not revision.is_data(revision.tree / path)]
+    if uses_a_change(revision, old, new):
+        unmeasured = []
+    if unmeasured and (servers := old.servers & new.servers):
+        raise UsageError(
+            f"Both sides run the same files and use the same server, at {min(servers)}: if it runs "
+            f"the changed {unmeasured[0]}, let the command start it, else name that with --data."
+        )
+    own = [path for path in _own_files(revision, old) if is_program(revision.folder / path)]
+    if not revision.borrowed.union(revision.committed).issuperset(own):
+        return  # each side runs what it has built
+    suffixes = {path.suffix for path in own}
+    others = [path for path in changed if path.suffix not in suffixes]
+    if others and suffixes <= SHELL_SUFFIXES and (tool := _installed_tool(revision, old, new)):
+        raise UsageError(
+            f"Both sides run the same {tool}, and neither runs the changed {others[0]}: "
+            f"{ADVICE}; or name that program with --data if it is not from this repository."
+        )
+    if sources := [path for path in unmeasured if path.suffix in BUILT_SUFFIXES]:
+        raise UsageError(
+            f"Both sides run the same files, and nothing that is built from the changed "
+            f"{sources[0]}: {ADVICE}; or name it with --data if the command does not need it."
+        )
+
+
+def _installed_tool(revision: Revision, old: Footprint, new: Footprint) -> str:
+    """Return a program that both sides have run and that is no part of the system, or ""."""
+    for name in sorted(old.used & new.used):
+        file = Path(name)
+        if is_within(name, *SYSTEM_FOLDERS) or ".so" in file.suffixes or revision.is_data(file):
+            continue
+        if os.access(name, os.X_OK) and is_program(file):
+            return name
+    return ""
 
 
 def _check_freshness(revision: Revision, new: Footprint) -> None:

@@ -6,6 +6,7 @@ same time on one core), or both.
 
 from __future__ import annotations
 
+import os
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -21,7 +22,7 @@ from engine.bench.critical_path import SAMPLE_SECONDS, SAMPLES_MIN, Interval, Th
 from engine.bench.footprint import Footprint, read_footprint, traced_command
 from engine.bench.job_limits import TaskTime
 from engine.bench.revision import Revision
-from engine.bench.revision_check import check_sides, uses_a_change
+from engine.bench.revision_check import check_repeats, check_sides, uses_a_change
 from engine.bench.stopwatch import (
     Launch,
     Launchers,
@@ -183,9 +184,8 @@ class RoundRunner:
         for group in sorted(self.groups, key=lambda one: one in self._compared_groups)[::-1]:
             seeks_conflict = self._method == "auto" and group in self._duet_groups
             if self.revision and group in self._compared_groups:
-                new = new.joined((last := self._trace(group[1], "look")).whole)
-                self.revision.supply(last.whole, group[1].paths)
-                old = old.joined((first := self._trace(group[0], "read")).whole)
+                first, last = self._trace_sides(self.revision, *group)
+                old, new = old.joined(first.whole), new.joined(last.whole)
                 warm_ups = {group[0].name: first, group[1].name: last}
                 conflict = find_conflict(warm_ups, self._work.resolve(), str(self.revision.tree))
             elif seeks_conflict:
@@ -200,6 +200,23 @@ class RoundRunner:
             self.uses_a_change = uses_a_change(self.revision, old, new)
         runs = (program.warm_ups[0] for group in self.groups for program in group)
         self._round_seconds = sum(run.measurement.wall for run in runs)
+
+    def _trace_sides(self, revision: Revision, old: Program, new: Program) -> tuple[WarmUp, WarmUp]:
+        """Warm up the working tree, and then the revision with the files that it needs.
+
+        The revision first runs without the files that the working tree has only checked for, so
+        that it writes them itself if they are results. A second warm-up shows if they are reused.
+        """
+        last = self._trace(new, "look")
+        revision.supply(last.whole, new.paths)
+        first = self._trace(old, "read")
+        written = set(filter(os.path.exists, first.run.written | last.run.written))
+        if revision.add_seen(last.whole) or written:
+            old.warm_ups, new.warm_ups = [], []
+            last, first = self._trace(new, "look"), self._trace(old, "look")
+            for warm_up in (last, first):
+                check_repeats(revision, written, warm_up)
+        return first, last
 
     def _find_conflict(self, group: Sequence[Program]) -> str:
         """Warm the programs up, and return why they cannot run at once, or "". The files that they

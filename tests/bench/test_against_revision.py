@@ -4,13 +4,17 @@ sides differ in their memory or their output."""
 import json
 import os
 import shlex
+import socket
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from support import engine
 
+from engine.bench.machine import filesystem
 from engine.runtime.system import can_watch_threads
 
 pytestmark = [
@@ -98,7 +102,8 @@ def test_regression_is_found_and_the_repository_is_untouched(tree, monkeypatch):
 
 
 def test_change_that_the_command_does_not_read_is_ok():
-    write({"README": "new"})
+    commit({"unused.py": "", "release.sh": ""})
+    write({"README": "new", "unused.py": "new", "release.sh": "new"})
     result = against(f"{PYTHON} main.py", "--judge=memory", count=2, code=0)
     assert result["findings"][2] == "No file that was read differs from main."
 
@@ -127,7 +132,8 @@ def test_revision_gets_the_data_and_the_script_that_it_lacks(tmp_path):
     os.symlink(tmp_path / "beside", "link")
     command = f"{PYTHON} new.py; cat ../beside/b.csv; echo > out/log; ls data; [ -e flag.csv ]"
     write({"data/listed": "", "flag.csv": ""})
-    result = against(command, "--same-output", code=UNDECIDED)
+    assert "reads out/old.csv, which git does not track" in against(command, code=2)["error"]
+    result = against(command, "--same-output", "--data=flag.csv", "--data=out", code=UNDECIDED)
     assert (result["outputs_equal"], result["comparison"]["method"]) == (True, "duet")
     assert any("read the working tree's data/a.csv, new.py" in one for one in result["findings"])
 
@@ -135,8 +141,41 @@ def test_revision_gets_the_data_and_the_script_that_it_lacks(tmp_path):
 def test_input_that_looks_like_code_is_data():
     write({"env/dump.sql": "select 1"})
     command = f"{PYTHON} main.py; cat env/dump.sql"
-    assert "--input" in against(command, code=2)["error"]
+    assert "--data" in against(command, code=2)["error"]
     assert against(command, "--input=env/*.sql", "--same-output", code=UNDECIDED)["outputs_equal"]
+
+
+CACHES = {
+    "read": "cat result.csv || {work} > result.csv",
+    "checked": "[ -e result.csv ] || {work} > result.csv",
+    "rewritten": "grep a result.csv || {work}; echo a > result.csv",
+    "outside": "cat ../result.csv || {work} > ../result.csv",
+}
+
+
+@pytest.mark.parametrize(
+    ("kind", "is_filled"), [*((kind, False) for kind in CACHES), ("read", True), ("checked", True)]
+)
+def test_command_that_reuses_its_results_is_refused_until_they_are_deleted(kind, is_filled):
+    commit({"run.sh": CACHES[kind].format(work=f"{PYTHON} main.py")})
+    write({"package/sizes.py": LARGE, **({"result.csv": "a"} if is_filled else {})})
+    error = against("sh run.sh", code=2)["error"]
+    assert ("result.csv" in error, "delete it" in error) == (True, True)
+    flags = "--prepare=rm -f result.csv ../result.csv", "--judge=memory"
+    assert against("sh run.sh", *flags, count=3, code=1)["comparison"]["verdict"] == "worse"
+
+
+def test_outputs_locks_databases_and_declared_caches_may_stay():
+    use = "import sqlite3; print(*sqlite3.connect('db.csv').execute('select * from t'))"
+    commit({"use.py": use, "test_main.py": "def test(): import main"})
+    with closing(sqlite3.connect("db.csv")) as database:
+        database.executescript("create table t(a); insert into t values (1)")
+    steps = [
+        f"{PYTHON} use.py db.csv > out.csv; cat out.csv; echo >> log.csv; : <> lock.csv",
+        "cat kept.csv || echo a > kept.csv",
+        f"PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 {shlex.quote(sys.executable)} -m pytest test_main.py",
+    ]
+    assert against("; ".join(steps), "--data=kept.csv", code=UNDECIDED)["comparison"]
 
 
 def test_packages_of_a_workspace_lead_to_each_side():
@@ -211,17 +250,51 @@ def optional_build_product(tree):
     return "sh run.sh", "runs app, which git does not track"
 
 
+def tool_of_an_older_version(tree):
+    commit({"run.sh": f"{tree.parent}/tool"})
+    write({"../tool": "#!/bin/sh"})
+    os.chmod("../tool", 0o700)
+    return "sh run.sh", "/tool, and neither runs the changed package/sizes.py"
+
+
 @pytest.mark.parametrize(
     "set_up",
     [
         *(editable_install, installed_copy, copy_elsewhere, absolute_path),
         *(debugger, installed_tool, new_script_alone, optional_build_product),
+        tool_of_an_older_version,
     ],
 )
 def test_sides_that_run_the_same_files_are_refused(set_up, tree):
     command, reason = set_up(tree)
     write({"package/sizes.py": LARGE})
     assert reason in against(command, "--method=turns", code=2)["error"]
+
+
+def test_changed_source_of_no_program_that_ran_is_refused():
+    commit({"src/app.c": C_MAIN % "old"})
+    write({"src/app.c": C_MAIN % "new"})
+    command = f"{PYTHON} main.py"
+    assert "built from the changed src/app.c" in against(command, code=2)["error"]
+    assert against(command, "--data=src", code=UNDECIDED)["comparison"]
+
+
+def test_server_that_may_run_the_change_is_refused():
+    commit({"server.py": ""})
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        code = f"import main, socket; socket.create_connection({server.getsockname()})"
+        command = f'{PYTHON} -c "{code}"'
+        assert against(command, code=UNDECIDED)["comparison"]["method"] == "turns"
+        write({"server.py": "new"})
+        assert "if it runs the changed server.py" in against(command, code=2)["error"]
+
+
+def test_sides_that_write_to_different_file_systems_are_refused(tree):
+    if filesystem(Path("/dev/shm")) == filesystem(tree):
+        pytest.skip("needs two kinds of file system")
+    command, flag = f"{PYTHON} main.py > ", "--scratch=/dev/shm"
+    assert "writes out.csv to" in against(command + "out.csv", flag, code=2)["error"]
+    assert against(command + "{dir}/out", flag, code=UNDECIDED)["comparison"]
 
 
 def test_builds_that_install_into_one_place_are_refused(tmp_path):
@@ -246,6 +319,7 @@ def test_job_is_compared_with_its_revision_on_the_same_inputs(tree):
     commit({"jobs/job.py": JOB, "jobs/sizes.py": SMALL, "pages/a.txt": "one\n"})
     write({"jobs/sizes.py": LARGE, "pages/a.txt": "one\ntwo\n", "label.csv": "lines"})
     flags = "--against=main", "--judge=memory", "--rounds=2", "--json", "--no-html"
+    flags += ("--data=label.csv",)
     before = state_of(tree)
     ran = engine("bench", "mr", f"{tree}/jobs/job.py", "pages/*.txt", *flags)
     result = json.loads(ran.out)

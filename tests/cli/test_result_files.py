@@ -234,7 +234,7 @@ NO_PATHS = """
 ONLY_READ = "INPUT APP CLASS STORE CERT KEYFILE CA PUBLIC HISTORY PATH|URL APP|REVISION OTHER"
 FOLDERS = "DIR OUT KEYS"
 """Metavars of folders, in which engine chooses the names of the files."""
-READ_FLAGS = "--stop-words --lemmas --token --file --plan --input --may-repeat"
+READ_FLAGS = "--stop-words --lemmas --token --file --plan --input --data --may-repeat"
 READ_ARGUMENTS = {
     "kv restore file", "kv import file", "kv txn file", "shards restore file", "verify --trace",
     "bench compare before", "bench compare after", "chaos file", "bench count --out",
