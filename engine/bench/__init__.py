@@ -11,7 +11,8 @@ alike.
 * Commands and jobs: `stopwatch` times processes, and `rounds` runs them in turns and duets.
   `footprint` traces what a warm-up uses, `conflicts` detects programs that cannot run at the same
   time, and `schedule` decides when to stop. `critical_path`, `growth` and `run_report` evaluate the
-  runs. `revision` checks out a git revision, and `revision_check` tests the files of its runs.
+  runs. `revision` checks out a git revision, `revision_check` tests the files of its runs, and
+  `revision_changes` finds changes that they miss.
 * `command_runs` and `job_runs` define one run; `command_benchmark` and `job_benchmark` define the
   whole benchmark. `job_limits` divides a job's time among its stages, and `job_diagnosis` explains
   the result.

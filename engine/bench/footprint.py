@@ -68,6 +68,11 @@ class Footprint(Record):
     def lasting(self) -> frozenset[str]:
         return self.changed - self.temporary
 
+    @property
+    def inputs(self) -> frozenset[str]:
+        """The resources that the run has used and left as they were."""
+        return (self.used - self.changed) | (self.read - self.written)
+
     def joined(self, other: Footprint) -> Footprint:
         sets = {name: getattr(self, name) | getattr(other, name) for name in _SETS}
         return self._replace(**sets, gap=self.gap or other.gap)

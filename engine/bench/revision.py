@@ -10,10 +10,11 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from engine.bench.conflicts import is_within
+from engine.bench.conflicts import WarmUp, is_within
 from engine.bench.footprint import Footprint
 from engine.bench.git_export import GIT_VARIABLES, add_repository, export, git, listed
 from engine.errors import NotFoundError, UsageError
+from engine.mapreduce.units import first_names
 from engine.testing.crash.tracer import require_tracing
 from engine.testing.crash.tree import Undecided
 
@@ -26,6 +27,8 @@ LEVELS_ABOVE = 2
 """Number of folders above the working tree to whose entries the revision gets links."""
 COPIED_BYTES_MAX = 1 << 20
 """A larger file that the command sees, but does not open, is linked instead of copied."""
+HARMLESS_CACHES = frozenset((".pytest_cache", "node-compile-cache"))
+"""Folders that hold no results of a program."""
 ELF = b"\x7fELF"
 
 
@@ -125,43 +128,42 @@ class Revision:
         return self._inputs.isdisjoint((file, *file.parents)) and is_program(file)
 
     def is_data(self, file: Path) -> bool:
-        """Return whether the user has declared a file as data. pytest's cache needs no declaration,
-        since it saves no work."""
+        """Return whether the user has declared a file as data, or it needs no declaration."""
         if file.is_relative_to(self.folder):
             file = self.tree / file.relative_to(self.folder)
-        return ".pytest_cache" in file.parts or not self._data.isdisjoint((file, *file.parents))
+        is_declared = not self._data.isdisjoint((file, *file.parents))
+        return is_declared or not HARMLESS_CACHES.isdisjoint(file.parts)
 
-    def supply(self, footprint: Footprint, words: Collection[str]) -> None:
+    def supply(self, warm_up: WarmUp, words: Collection[str]) -> None:
         """Give the revision what it lacks of the files that the working tree's run has used.
 
         Declared data is copied, and so is a new script or input that one of the command's `words`
         names. What a word names by an absolute path stays where it is. Raises UsageError for any
         other file that git does not track, since it may hold results of the working tree's code.
         """
-        if footprint.gap:
+        if (footprint := warm_up.whole).gap:
             raise untraceable(self.name, footprint.gap)
         unignored = set(map(Path, listed(self.tree, "--others", "--exclude-standard")))
-        named = self._named(words)
-        shared = [os.path.realpath(word) for word in words if os.path.isabs(word)]
-        shared = [path for path in shared if not is_within(str(self.tree), path)]
+        named, shared = self._named(words)
         self._add_links(named)
+        unknown = []
         for path in self.in_tree(footprint.used):
             source, target = self.tree / path, self.folder / path
-            if (
-                os.path.lexists(target)
-                or is_within(str(source), *shared)
-                or self.libraries_of(path)
-            ):
+            names = [*map(str, (source, *source.parents))]
+            if os.path.lexists(target) or not shared.isdisjoint(names) or self.libraries_of(path):
                 continue
-            is_named = not named.isdisjoint(map(str, (source, *source.parents)))
-            is_changed = str(source) in footprint.changed
+            is_named, is_changed = not named.isdisjoint(names), str(source) in footprint.changed
             if is_changed and source.parent.is_dir():
                 target.parent.mkdir(parents=True, exist_ok=True)
             if source.is_dir() and is_named and not is_changed:
                 target.mkdir(parents=True, exist_ok=True)
             elif not self.is_code(path):
-                if source.is_file() and str(source) in footprint.read:
-                    self._supply_data(path, is_named=is_named, is_changed=is_changed)
+                if not source.is_file() or str(source) not in footprint.read:
+                    continue
+                if is_named or (self.is_data(source) and path not in self._tracked):
+                    (self._copy if str(source) in footprint.written else self._borrow)(path)
+                elif path not in self._tracked and not self._is_made_here(source, warm_up):
+                    unknown.append(str(path))
             elif (path in self._tracked or path in unignored) and not is_compiled(source):
                 if str(source) in named and not is_changed:
                     self._borrow(path)
@@ -170,27 +172,35 @@ class Revision:
                     f"The working tree runs {path}, which git does not track: give the command "
                     "that makes it with --build, or name it with --data if it is no program."
                 )
+        if unknown:
+            raise UsageError(
+                f"The working tree reads {first_names(unknown)}, which git does not track: name "
+                "inputs or their folder with --data, and delete caches of results."
+            )
         seen = self.in_tree(footprint.seen)
         self._add_unread(path for path in seen if self.is_data(self.tree / path))
 
-    def _named(self, words: Iterable[str]) -> set[str]:
-        """Return what the words name by relative paths, without the folders that contain code."""
-        relative = (word for word in words if not os.path.isabs(word))
-        paths = (path for word in relative for path in (word, *glob.glob(word)))
+    def _named(self, words: Iterable[str]) -> tuple[set[str], set[str]]:
+        """Return what the words name by relative paths, without the folders that contain code, and
+        what they name by absolute paths."""
+        relative: set[str] = set()
+        absolute: set[str] = set()
+        for word in (word for word in words if word.strip("*/")):  # a `*` may be one of SQL
+            paths = word, *glob.glob(word, recursive=True)
+            if os.path.isabs(word):
+                absolute.update(map(os.path.realpath, paths))
+            else:
+                relative.update(map(os.path.abspath, paths))
         sources = (path for path in self._tracked if SOURCE_SUFFIX.fullmatch(path.suffix))
-        folders = {Path.cwd(), *Path.cwd().parents}
-        folders |= {self.tree / one for one in {one for path in sources for one in path.parents}}
-        return set(map(os.path.abspath, paths)).difference(map(str, folders))
+        above = {*map(str, (self.tree, *self.tree.parents))}
+        with_code = {str(self.tree / one) for one in {f for path in sources for f in path.parents}}
+        return relative - with_code - above, absolute - above
 
-    def _supply_data(self, path: Path, *, is_named: bool, is_changed: bool) -> None:
-        source = self.tree / path
-        if is_named or (self.is_data(source) and path not in self._tracked):
-            (self._copy if is_changed else self._borrow)(path)
-        elif path not in self._tracked and source.stat().st_ctime <= self.created_at:
-            raise UsageError(
-                f"The working tree reads {path}, which git does not track: name it or its folder "
-                "with --data if it is an input, or delete it if it is a cache of results."
-            )
+    def _is_made_here(self, file: Path, warm_up: WarmUp) -> bool:
+        """Return whether the build or the preparation has made a file."""
+        return file.stat().st_ctime > self.created_at and (
+            str(file) in warm_up.preparation.written or str(file) not in warm_up.run.changed
+        )
 
     def add_seen(self, footprint: Footprint) -> bool:
         """Add the untracked data that the working tree's run has only checked for or listed, and

@@ -11,18 +11,12 @@ from pathlib import Path
 from engine.bench.conflicts import WarmUp, is_within
 from engine.bench.footprint import Footprint
 from engine.bench.machine import filesystem
-from engine.bench.revision import Revision, is_compiled, is_program, untraceable
+from engine.bench.revision import Revision, is_program, untraceable
+from engine.bench.revision_changes import ADVICE, check_changes, differs, own_files
 from engine.errors import UsageError
+from engine.mapreduce.units import first_names
 
 LIBRARY_FOLDERS = ("/site-packages/", "/dist-packages/")
-COMPILED_SUFFIXES = (".c", ".cc", ".cpp", ".go", ".h", ".hpp", ".pxd", ".pyx", ".rs", ".zig")
-BUILT_SUFFIXES = (*COMPILED_SUFFIXES, ".cs", ".hs", ".java", ".kt", ".scala", ".swift")
-SHELL_SUFFIXES = frozenset(("", ".bash", ".sh", ".zsh"))
-SYSTEM_FOLDERS = ("/bin", "/lib", "/sbin", "/usr/bin", "/usr/lib", "/usr/libexec", "/usr/sbin")
-ADVICE = (
-    "make the command use the code in its current folder, as with PYTHONPATH=src or a relative "
-    "path, and build or install it there with --build"
-)
 
 
 def check_sides(revision: Revision, old: Footprint, new: Footprint) -> None:
@@ -32,14 +26,19 @@ def check_sides(revision: Revision, old: Footprint, new: Footprint) -> None:
         raise untraceable(revision.name, gap)
     if shared := _shared_program(revision, old, new):
         raise UsageError(f"Both sides run the same file, {shared}: {ADVICE}.")
-    own = [path for path in _own_files(revision, old) if path not in revision.borrowed]
-    if not any(_differs(revision, path) or is_program(revision.folder / path) for path in own):
+    own = [path for path in own_files(revision, old) if path not in revision.borrowed]
+    if not any(differs(revision, path) or is_program(revision.folder / path) for path in own):
+        if scripts := sorted(filter(revision.is_code, revision.borrowed)):
+            raise UsageError(
+                f"Both sides run the same files, since {revision.name} has no {scripts[0]} and "
+                "none of its own code ran: call the code through a script that finds it on both "
+                "sides, or choose another revision."
+            )
         raise UsageError(
             f"Both sides run the same files, since none of the code is from {revision.name}: "
             f"{ADVICE}."
         )
-    _check_changed_code(revision, old, new)
-    _check_freshness(revision, new)
+    check_changes(revision, old, new)
     kinds = filesystem(revision.tree), filesystem(revision.folder)
     if kinds[0] != kinds[1] and (written := revision.in_tree(new.changed)):
         raise UsageError(
@@ -51,102 +50,13 @@ def check_sides(revision: Revision, old: Footprint, new: Footprint) -> None:
 def check_repeats(revision: Revision, written: Set[str], warm_up: WarmUp) -> None:
     """Raise UsageError if a run uses one of the files that the runs before it have `written`."""
     reused = written & (warm_up.run.read | warm_up.run.seen) - warm_up.preparation.changed
-    for file in map(Path, sorted(reused)):
-        if not revision.is_data(file):
-            shown = file.relative_to(revision.folder) if revision.folder in file.parents else file
-            raise UsageError(
-                f"A run uses {shown} from the run before, and so may skip work: delete it before "
-                "each run, as with --prepare, or name it or its folder with --data if it may stay."
-            )
-
-
-def _check_changed_code(revision: Revision, old: Footprint, new: Footprint) -> None:
-    """Raise UsageError if changed code that neither side runs may be part of something that they
-    share: a server, or an installed program."""
-    changed = [
-        path
-        for path in sorted(revision.committed)
-        if _differs(revision, path) and (path.suffix in BUILT_SUFFIXES or revision.is_code(path))
-    ]
-    unmeasured = [path for path in changed if not revision.is_data(revision.tree / path)]
-    if uses_a_change(revision, old, new):
-        unmeasured = []
-    if unmeasured and (servers := old.servers & new.servers):
+    names = [name for name in sorted(reused) if not revision.is_data(Path(name))]
+    if shown := [name.removeprefix(f"{revision.folder}/") for name in names]:
         raise UsageError(
-            f"Both sides run the same files and use the same server, at {min(servers)}: if it runs "
-            f"the changed {unmeasured[0]}, let the command start it, else name that with --data."
+            f"A run uses {first_names(shown)} from the run before, and so may skip work: delete "
+            "what holds results, as with --prepare, and name the rest or a folder above it with "
+            "--data."
         )
-    own = [path for path in _own_files(revision, old) if is_program(revision.folder / path)]
-    if not revision.borrowed.union(revision.committed).issuperset(own):
-        return  # each side runs what it has built
-    suffixes = {path.suffix for path in own}
-    others = [path for path in changed if path.suffix not in suffixes]
-    if others and suffixes <= SHELL_SUFFIXES and (tool := _installed_tool(revision, old, new)):
-        raise UsageError(
-            f"Both sides run the same {tool}, and neither runs the changed {others[0]}: "
-            f"{ADVICE}; or name that program with --data if it is not from this repository."
-        )
-    if sources := [path for path in unmeasured if path.suffix in BUILT_SUFFIXES]:
-        raise UsageError(
-            f"Both sides run the same files, and nothing that is built from the changed "
-            f"{sources[0]}: {ADVICE}; or name it with --data if the command does not need it."
-        )
-
-
-def _installed_tool(revision: Revision, old: Footprint, new: Footprint) -> str:
-    """Return a program that both sides have run and that is no part of the system, or ""."""
-    for name in sorted(old.used & new.used):
-        file = Path(name)
-        if is_within(name, *SYSTEM_FOLDERS) or ".so" in file.suffixes or revision.is_data(file):
-            continue
-        if os.access(name, os.X_OK) and is_program(file):
-            return name
-    return ""
-
-
-def _check_freshness(revision: Revision, new: Footprint) -> None:
-    """Raise UsageError if the working tree's build has kept a program that is older than a changed
-    source file, as a Makefile does that lacks a dependency."""
-    products = [
-        path
-        for path in revision.in_tree(new.used - new.changed)
-        if path not in revision.committed
-        and is_compiled(revision.tree / path)
-        and not revision.libraries_of(path)
-    ]
-    times = {path: (revision.tree / path).stat().st_mtime for path in products}
-    if not times or max(times.values()) >= revision.created_at:
-        return
-    newest = max(times, key=times.__getitem__)
-    for path in sorted(one for one in revision.committed if one.suffix in COMPILED_SUFFIXES):
-        source = revision.tree / path
-        if source.is_file() and source.stat().st_mtime > times[newest] and _differs(revision, path):
-            raise UsageError(
-                f"The working tree's {newest} is older than the change of {path}: give a --build "
-                "that rebuilds it, such as 'make -B'."
-            )
-
-
-def uses_a_change(revision: Revision, old: Footprint, new: Footprint) -> bool:
-    """Return whether either side has read a file of its folder that differs on the other side."""
-    read = {*_own_files(revision, old), *revision.in_tree(new.used - new.changed)}
-    return any(_differs(revision, path) for path in read)
-
-
-def _own_files(revision: Revision, old: Footprint) -> list[Path]:
-    folder = str(revision.folder)
-    read = (path for path in old.used - old.changed if is_within(path, folder))
-    paths = (Path(path).relative_to(folder) for path in read if os.path.isfile(path))
-    return [path for path in paths if path.parts[0] != ".git"]
-
-
-def _differs(revision: Revision, path: Path) -> bool:
-    old, new = revision.folder / path, revision.tree / path
-    return (
-        not filecmp.cmp(old, new)
-        if old.is_file() and new.is_file()
-        else old.is_file() != new.is_file()
-    )
 
 
 def _shared_program(revision: Revision, old: Footprint, new: Footprint) -> str:
@@ -157,7 +67,7 @@ def _shared_program(revision: Revision, old: Footprint, new: Footprint) -> str:
             return str(revision.tree / path)
     modules, changed_code = _importable(revision.committed), defaultdict(list)
     for path in revision.committed:
-        if is_program(revision.folder / path) and _differs(revision, path):
+        if is_program(revision.folder / path) and differs(revision, path):
             for file in (revision.folder / path, revision.tree / path):
                 if file.is_file() and (size := file.stat().st_size):
                     changed_code[size].append(file)

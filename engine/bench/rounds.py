@@ -22,7 +22,8 @@ from engine.bench.critical_path import SAMPLE_SECONDS, SAMPLES_MIN, Interval, Th
 from engine.bench.footprint import Footprint, read_footprint, traced_command
 from engine.bench.job_limits import TaskTime
 from engine.bench.revision import Revision
-from engine.bench.revision_check import check_repeats, check_sides, uses_a_change
+from engine.bench.revision_changes import uses_a_change
+from engine.bench.revision_check import check_repeats, check_sides
 from engine.bench.stopwatch import (
     Launch,
     Launchers,
@@ -208,7 +209,7 @@ class RoundRunner:
         that it writes them itself if they are results. A second warm-up shows if they are reused.
         """
         last = self._trace(new, "look")
-        revision.supply(last.whole, new.paths)
+        revision.supply(last, new.paths)
         first = self._trace(old, "read")
         written = set(filter(os.path.exists, first.run.written | last.run.written))
         if revision.add_seen(last.whole) or written:

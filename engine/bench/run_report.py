@@ -15,7 +15,7 @@ from engine.bench.machine import BUSY_SHARE
 from engine.bench.results import Metric, Report, Table
 from engine.bench.rounds import Program, RoundRunner, Run
 from engine.bench.stopwatch import Measurement, ProcessSample
-from engine.mapreduce.units import plural
+from engine.mapreduce.units import first_names, plural
 from engine.runtime.system import allowed_cores
 from engine.web.plots import Plot, Series
 
@@ -154,10 +154,9 @@ def add_comparison(
     if revision := rounds.revision:
         details |= {"commit": revision.commit}
         if not rounds.uses_a_change:
-            answer.append(f"No file that was read differs from {revision.name}.")
+            answer.append("Both sides have read equal files.")
         if copied := sorted(map(str, revision.borrowed)):
-            names = ", ".join(copied[:3]) + (f" and {len(copied) - 3:,} more" if copied[3:] else "")
-            findings.insert(0, f"Both sides have read the working tree's {names}.")
+            findings.insert(0, f"Both sides have read the working tree's {first_names(copied)}.")
     return report._replace(
         answer=answer,
         findings=findings,

@@ -31,6 +31,7 @@ from engine.mapreduce.messages import JobPlanned, ReadsRecorded, RunAccepted
 from engine.mapreduce.other_releases import RELEASE, own_release
 from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.mapreduce.request import Request
+from engine.mapreduce.units import first_names
 from engine.static_typing import TYPE_CHECKING, Any
 from engine.terminal import print_notice
 
@@ -153,8 +154,6 @@ def check_fingerprint(app: str, journaled: dict[str, str], now: dict[str, str]) 
 
 # --- the work of a killed job ---------------------------------------------------------------------
 
-_NAMES_MAX = 3
-
 
 def can_keep_work(job: Job, records: Sequence[Any], now: dict[str, str]) -> bool:
     """Return whether a resumed job can reuse the map output that is recorded in its journal.
@@ -217,11 +216,8 @@ def changed_variables(before: Mapping[str, str], now: Mapping[str, str]) -> str:
     changed". Return "" if they are known to agree."""
     names = [name for name in {**now, **before} if before.get(name) != now.get(name)]
     if names := [name for name in names if name in before and name in now] or names:
-        return f"{_listed(names)} {'has' if len(names) == 1 else 'have'} changed"
+        return f"{first_names(names)} {'has' if len(names) == 1 else 'have'} changed"
     unreadable = [name for name, digest in now.items() if digest.startswith("?")]
-    return f"{_listed(unreadable)} cannot be compared, and may have changed" if unreadable else ""
-
-
-def _listed(names: list[str]) -> str:
-    shown = ", ".join(names[:_NAMES_MAX])
-    return shown if len(names) <= _NAMES_MAX else f"{shown} and {len(names) - _NAMES_MAX} more"
+    return (
+        f"{first_names(unreadable)} cannot be compared, and may have changed" if unreadable else ""
+    )

@@ -1,4 +1,4 @@
-"""Amounts as text for people: bytes, durations and counts."""
+"""Amounts as text for people: bytes, durations, counts and lists."""
 
 from __future__ import annotations
 
@@ -27,3 +27,8 @@ def format_duration(seconds: float) -> str:
 def plural(number: int, noun: str) -> str:
     """Return the number with its noun, such as `1 worker` or `1,024 workers`."""
     return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"
+
+
+def first_names(names: list[str], shown: int = 3) -> str:
+    """Return a list for a message, as in "a, b, c and 12 more"."""
+    return ", ".join(names[:shown]) + (f" and {len(names) - shown:,} more" if names[shown:] else "")

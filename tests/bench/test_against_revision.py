@@ -105,7 +105,7 @@ def test_change_that_the_command_does_not_read_is_ok():
     commit({"unused.py": "", "release.sh": ""})
     write({"README": "new", "unused.py": "new", "release.sh": "new"})
     result = against(f"{PYTHON} main.py", "--judge=memory", count=2, code=0)
-    assert result["findings"][2] == "No file that was read differs from main."
+    assert result["findings"][2] == "Both sides have read equal files."
 
 
 def test_each_side_is_built_once_and_runs_its_own_program(tmp_path):
@@ -138,6 +138,16 @@ def test_revision_gets_the_data_and_the_script_that_it_lacks(tmp_path):
     assert any("read the working tree's data/a.csv, new.py" in one for one in result["findings"])
 
 
+def test_data_at_an_absolute_path_is_shared_and_not_copied(tree):
+    write({"data/a.csv": "a"})
+    code = "import glob, main, sys; print(open(*glob.glob(sys.argv[1])).read())"
+    os.symlink(tree, "../link")  # a path without a blank
+    command = f"{PYTHON} -c '{code}' '{tree.parent}/link/data/*.csv'"
+    result = against(command, "--same-output", code=UNDECIDED)
+    assert result["outputs_equal"]
+    assert not any("a.csv" in one for one in result["findings"])
+
+
 def test_input_that_looks_like_code_is_data():
     write({"env/dump.sql": "select 1"})
     command = f"{PYTHON} main.py; cat env/dump.sql"
@@ -160,7 +170,7 @@ def test_command_that_reuses_its_results_is_refused_until_they_are_deleted(kind,
     commit({"run.sh": CACHES[kind].format(work=f"{PYTHON} main.py")})
     write({"package/sizes.py": LARGE, **({"result.csv": "a"} if is_filled else {})})
     error = against("sh run.sh", code=2)["error"]
-    assert ("result.csv" in error, "delete it" in error) == (True, True)
+    assert ("result.csv" in error, "delete " in error) == (True, True)
     flags = "--prepare=rm -f result.csv ../result.csv", "--judge=memory"
     assert against("sh run.sh", *flags, count=3, code=1)["comparison"]["verdict"] == "worse"
 
@@ -237,7 +247,7 @@ def installed_tool(tree):
 
 def new_script_alone(tree):
     write({"new.py": ""})
-    return f"{PYTHON} new.py", "none of the code is from main"
+    return f"{PYTHON} new.py", "main has no new.py"
 
 
 def debugger(tree):
@@ -277,6 +287,43 @@ def test_changed_source_of_no_program_that_ran_is_refused():
     command = f"{PYTHON} main.py"
     assert "built from the changed src/app.c" in against(command, code=2)["error"]
     assert against(command, "--data=src", code=UNDECIDED)["comparison"]
+
+
+def test_changed_flags_of_a_kept_program_are_refused():
+    commit({"app.c": C_MAIN % "a", "flags": "-O2"})
+    write({"flags": "-O0"})
+    subprocess.run(["cc", "-o", "app", "app.c"], check=True)
+    os.utime("app", (0, 0))
+    error = against("./app", "--build=[ -e app ] || cc $(cat flags) -o app app.c", code=2)["error"]
+    assert "app is older than the change of flags" in error
+
+
+def test_named_data_that_changed_code_may_make_is_refused():
+    commit({"make.sh": "echo old > made.csv"})
+    write({"make.sh": "echo new > made.csv", "made.csv": "new"})
+    command = f"{PYTHON} main.py; cat made.csv"
+    assert "if the changed make.sh has a part" in against(command, code=2)["error"]
+    assert not against(command, "--build=sh make.sh", "--same-output", code=1)["outputs_equal"]
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("requirements/base.txt", "a==%s"),
+        ("pyproject.toml", "project = {dependencies = ['a==%s'], version = 'old'}"),
+        ("package.json", '{"dependencies": {"a": "%s"}, "version": "old"}'),
+    ],
+)
+def test_changed_dependencies_need_libraries_for_each_side(name, text):
+    library = "env/node_modules/a.js" if name == "package.json" else "env/site-packages/a.py"
+    command = f"{PYTHON} main.py; cat {library} || cat ../{library}"
+    commit({name: text % 1})
+    write({name: text.replace("old", "new") % 1, f"../{library}": ""})
+    assert against(command, code=UNDECIDED)["comparison"]
+    write({name: text % 2})
+    assert f"{name} has changed, but both sides use" in against(command, code=2)["error"]
+    build = f"--build=install -D /dev/null {library}"
+    assert against(command, build, code=UNDECIDED)["comparison"]
 
 
 def test_server_that_may_run_the_change_is_refused():
