@@ -86,7 +86,7 @@ class Revision:
         found = (path for one in inputs for path in (one, *glob.glob(one, recursive=True)))
         self._data = {Path(path).resolve() for path in found}
         self._inputs = self._data - {Path.cwd(), *Path.cwd().parents}
-        self._tracked = set(map(Path, listed(self.tree, "--cached", "--recurse-submodules")))
+        self.tracked = set(map(Path, listed(self.tree, "--cached", "--recurse-submodules")))
         self.borrowed: set[Path] = set()
         """The files that `supply` has copied since the command reads them, relative to `folder`."""
         add_repository(self.tree, self.commit, self.folder)
@@ -160,14 +160,14 @@ class Revision:
             elif not self.is_code(path):
                 if not source.is_file() or str(source) not in footprint.read:
                     continue
-                if is_named or (self.is_data(source) and path not in self._tracked):
+                if is_named or (self.is_data(source) and path not in self.tracked):
                     (self._copy if str(source) in footprint.written else self._borrow)(path)
-                elif path not in self._tracked and not self._is_made_here(source, warm_up):
+                elif path not in self.tracked and not self._is_made_here(source, warm_up):
                     unknown.append(str(path))
-            elif (path in self._tracked or path in unignored) and not is_compiled(source):
+            elif (path in self.tracked or path in unignored) and not is_compiled(source):
                 if str(source) in named and not is_changed:
                     self._borrow(path)
-            elif not (self.is_built or is_changed or path in self._tracked):
+            elif not (self.is_built or is_changed or path in self.tracked):
                 raise UsageError(
                     f"The working tree runs {path}, which git does not track: give the command "
                     "that makes it with --build, or name it with --data if it is no program."
@@ -191,7 +191,7 @@ class Revision:
                 absolute.update(map(os.path.realpath, paths))
             else:
                 relative.update(map(os.path.abspath, paths))
-        sources = (path for path in self._tracked if SOURCE_SUFFIX.fullmatch(path.suffix))
+        sources = (path for path in self.tracked if SOURCE_SUFFIX.fullmatch(path.suffix))
         above = {*map(str, (self.tree, *self.tree.parents))}
         with_code = {str(self.tree / one) for one in {f for path in sources for f in path.parents}}
         return relative - with_code - above, absolute - above
@@ -213,7 +213,7 @@ class Revision:
 
     def _add_unread(self, paths: Iterable[Path]) -> bool:
         has_added = False
-        for path in set(paths) - self._tracked:
+        for path in set(paths) - self.tracked:
             source = self.tree / path
             if os.path.lexists(self.folder / path) or self.libraries_of(path):
                 continue

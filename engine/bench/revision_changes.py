@@ -8,7 +8,7 @@ import json
 import os
 import re
 import tomllib
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 from contextlib import suppress
 from pathlib import Path
 
@@ -38,9 +38,10 @@ def check_changes(revision: Revision, old: Footprint, new: Footprint) -> None:
     changed = [path for path in sorted(revision.committed) if differs(revision, path)]
     code = [one for one in changed if BUILT_SUFFIX.fullmatch(one.suffix) or revision.is_code(one)]
     undeclared = [path for path in changed if not revision.is_data(revision.tree / path)]
-    unmeasured = [] if uses_a_change(revision, old, new) else sorted({*code} & {*undeclared})
-    if unmeasured:
-        _check_shared(revision, old.servers & new.servers, unmeasured[0])
+    unmeasured = []
+    if not uses_a_change(revision, old, new):
+        unmeasured = sorted({*code} & {*undeclared})
+        _check_shared(revision, old.servers & new.servers, unmeasured)
     own = [path for path in own_files(revision, old) if is_program(revision.folder / path)]
     if revision.borrowed.union(revision.committed).issuperset(own):  # nothing built has run
         suffixes = {path.suffix for path in own}
@@ -80,19 +81,27 @@ def differs(revision: Revision, path: Path) -> bool:
     return old.is_file() != new.is_file()
 
 
-def _check_shared(revision: Revision, servers: Iterable[str], changed: Path) -> None:
-    """Raise UsageError if the sides share a server or data, which may come from the `changed` code
-    that neither of them runs."""
-    if servers := sorted(servers):
+def _check_shared(revision: Revision, servers: Set[str], unmeasured: list[Path]) -> None:
+    """Raise UsageError if sides that read equal files share a server or data that may contain the
+    change: it is new itself, or may come from the `unmeasured` code."""
+    if servers and unmeasured:
         raise UsageError(
-            f"Both sides run the same files and use the same server, at {servers[0]}: if it runs "
-            f"the changed {changed}, let the command start it, else name that with --data."
+            f"Both sides run the same files and use the same server, at {min(servers)}: if it runs "
+            f"the changed {unmeasured[0]}, let the command start it, else name that with --data."
         )
-    for path in sorted(revision.borrowed):
-        if not revision.is_code(path) and not revision.is_data(revision.tree / path):
+    scripts = set(filter(revision.is_code, revision.borrowed))
+    for path in sorted(revision.borrowed - scripts):
+        if revision.is_data(revision.tree / path):
+            continue
+        if path in revision.tracked and not scripts:
+            raise UsageError(
+                f"Both sides run the same files, since {revision.name} has no {path} and got a "
+                "copy: compare a command with it and one without, or name it with --data."
+            )
+        if unmeasured:
             raise UsageError(
                 f"Both sides run the same files on the working tree's {path}: if the changed "
-                f"{changed} has a part in making it, make it with --build, else name it with "
+                f"{unmeasured[0]} has a part in making it, make it with --build, else name it with "
                 "--data."
             )
 

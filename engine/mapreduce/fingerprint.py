@@ -218,6 +218,5 @@ def changed_variables(before: Mapping[str, str], now: Mapping[str, str]) -> str:
     if names := [name for name in names if name in before and name in now] or names:
         return f"{first_names(names)} {'has' if len(names) == 1 else 'have'} changed"
     unreadable = [name for name, digest in now.items() if digest.startswith("?")]
-    return (
-        f"{first_names(unreadable)} cannot be compared, and may have changed" if unreadable else ""
-    )
+    shown = first_names(unreadable)
+    return shown and f"{shown} cannot be compared, and may have changed"

@@ -289,6 +289,12 @@ def test_changed_source_of_no_program_that_ran_is_refused():
     assert against(command, "--data=src", code=UNDECIDED)["comparison"]
 
 
+def test_new_settings_that_both_sides_would_get_are_refused():
+    commit({"settings.toml": ""})
+    command = f"{PYTHON} main.py; cat settings.toml"
+    assert "HEAD^ has no settings.toml" in against(command, revision="HEAD^", code=2)["error"]
+
+
 def test_changed_flags_of_a_kept_program_are_refused():
     commit({"app.c": C_MAIN % "a", "flags": "-O2"})
     write({"flags": "-O0"})
