@@ -38,12 +38,15 @@ def check_changes(revision: Revision, old: Footprint, new: Footprint) -> None:
     changed = [path for path in sorted(revision.committed) if differs(revision, path)]
     code = [one for one in changed if BUILT_SUFFIX.fullmatch(one.suffix) or revision.is_code(one)]
     undeclared = [path for path in changed if not revision.is_data(revision.tree / path)]
-    unmeasured = []
-    if not uses_a_change(revision, old, new):
-        unmeasured = sorted({*code} & {*undeclared})
-        _check_shared(revision, old.servers & new.servers, unmeasured)
     own = [path for path in own_files(revision, old) if is_program(revision.folder / path)]
-    if revision.borrowed.union(revision.committed).issuperset(own):  # nothing built has run
+    has_product = not revision.borrowed.union(revision.committed).issuperset(own)
+    unread = sorted({*code}.intersection(undeclared).difference(own, revision.in_tree(new.used)))
+    sources = [path for path in unread if BUILT_SUFFIX.fullmatch(path.suffix)]
+    is_equal = not uses_a_change(revision, old, new)
+    if has_product and not is_equal:  # the sources count as read
+        unread = sorted({*unread}.difference(sources))
+    _check_shared(revision, old.servers & new.servers, unread, is_equal=is_equal)
+    if not has_product:
         suffixes = {path.suffix for path in own}
         others = [path for path in code if path.suffix not in suffixes]
         if others and suffixes <= SHELL_SUFFIXES and (tool := _installed_tool(revision, old, new)):
@@ -51,10 +54,10 @@ def check_changes(revision: Revision, old: Footprint, new: Footprint) -> None:
                 f"Both sides run the same {tool}, and neither runs the changed {others[0]}: "
                 f"{ADVICE}; or name that program with --data if it is not from this repository."
             )
-        if sources := [path for path in unmeasured if BUILT_SUFFIX.fullmatch(path.suffix)]:
+        if sources:
             raise UsageError(
-                f"Both sides run the same files, and nothing that is built from the changed "
-                f"{sources[0]}: {ADVICE}; or name it with --data if the command does not need it."
+                f"Neither side runs anything that it has built from the changed {sources[0]}: "
+                f"{ADVICE}; or name it with --data if the command does not need it."
             )
     _check_dependencies(revision, old, undeclared)
     _check_freshness(revision, new, undeclared)
@@ -81,28 +84,29 @@ def differs(revision: Revision, path: Path) -> bool:
     return old.is_file() != new.is_file()
 
 
-def _check_shared(revision: Revision, servers: Set[str], unmeasured: list[Path]) -> None:
-    """Raise UsageError if sides that read equal files share a server or data that may contain the
-    change: it is new itself, or may come from the `unmeasured` code."""
-    if servers and unmeasured:
+def _check_shared(
+    revision: Revision, servers: Set[str], unread: list[Path], *, is_equal: bool
+) -> None:
+    """Raise UsageError if the sides share a server or data that may come from changed code that is
+    `unread`. If they have read equal files (`is_equal`), new data may be the change itself."""
+    if servers and unread:
         raise UsageError(
-            f"Both sides run the same files and use the same server, at {min(servers)}: if it runs "
-            f"the changed {unmeasured[0]}, let the command start it, else name that with --data."
+            f"Both sides use the same server, at {min(servers)}: if it runs the changed "
+            f"{unread[0]}, let the command start it, else name that or its folder with --data."
         )
     scripts = set(filter(revision.is_code, revision.borrowed))
     for path in sorted(revision.borrowed - scripts):
         if revision.is_data(revision.tree / path):
             continue
-        if path in revision.tracked and not scripts:
+        if is_equal and path in revision.tracked and not scripts:
             raise UsageError(
                 f"Both sides run the same files, since {revision.name} has no {path} and got a "
                 "copy: compare a command with it and one without, or name it with --data."
             )
-        if unmeasured:
+        if unread:
             raise UsageError(
-                f"Both sides run the same files on the working tree's {path}: if the changed "
-                f"{unmeasured[0]} has a part in making it, make it with --build, else name it with "
-                "--data."
+                f"Both sides read the working tree's {path}: if the changed {unread[0]} has a part "
+                "in making it, make it with --build, else name it with --data."
             )
 
 

@@ -111,10 +111,10 @@ def test_change_that_the_command_does_not_read_is_ok():
 def test_each_side_is_built_once_and_runs_its_own_program(tmp_path):
     commit({"src/app.c": C_MAIN % "old"})
     git("tag", "-a", "v1", "-m", "v1")
-    write({"src/app.c": C_MAIN % "new"})
+    write({"src/app.c": C_MAIN % "new", "src/input.csv": "a"})
     os.chdir("src")
     build = f"cc -o app app.c; git describe >> {tmp_path}/builds"
-    result = against("./app", f"--build={build}", "--same-output", code=1)
+    result = against("./app < input.csv", f"--build={build}", "--same-output", code=1)
     assert result["findings"][0].startswith("The outputs are not equal")
     assert (tmp_path / "builds").read_text() == "v1\nv1\n"
     assert "git does not track" in against("./app", code=2)["error"]
@@ -283,7 +283,7 @@ def test_sides_that_run_the_same_files_are_refused(set_up, tree):
 
 def test_changed_source_of_no_program_that_ran_is_refused():
     commit({"src/app.c": C_MAIN % "old"})
-    write({"src/app.c": C_MAIN % "new"})
+    write({"src/app.c": C_MAIN % "new", "package/sizes.py": "size = 2"})
     command = f"{PYTHON} main.py"
     assert "built from the changed src/app.c" in against(command, code=2)["error"]
     assert against(command, "--data=src", code=UNDECIDED)["comparison"]
@@ -306,7 +306,7 @@ def test_changed_flags_of_a_kept_program_are_refused():
 
 def test_named_data_that_changed_code_may_make_is_refused():
     commit({"make.sh": "echo old > made.csv"})
-    write({"make.sh": "echo new > made.csv", "made.csv": "new"})
+    write({"make.sh": "echo new > made.csv", "made.csv": "new", "package/sizes.py": "size = 2"})
     command = f"{PYTHON} main.py; cat made.csv"
     assert "if the changed make.sh has a part" in against(command, code=2)["error"]
     assert not against(command, "--build=sh make.sh", "--same-output", code=1)["outputs_equal"]
@@ -337,6 +337,7 @@ def test_server_that_may_run_the_change_is_refused():
     with socket.create_server(("127.0.0.1", 0)) as server:
         code = f"import main, socket; socket.create_connection({server.getsockname()})"
         command = f'{PYTHON} -c "{code}"'
+        write({"package/sizes.py": "size = 2"})
         assert against(command, code=UNDECIDED)["comparison"]["method"] == "turns"
         write({"server.py": "new"})
         assert "if it runs the changed server.py" in against(command, code=2)["error"]
